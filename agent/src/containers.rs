@@ -18,13 +18,15 @@ use bellows_runtime::{ContainerId, ContainerLimits, ContainerSpec};
 
 /// The operations of [`bellows_runtime::Runtime`], which documents them.
 pub trait ContainerRuntime: Send + Sync + 'static {
-    /// Returns once the container's program has been executed.
+    /// Returns once the container's program has been executed. It gets the files of its replica's previous attempt.
     fn launch(&self, spec: &ContainerSpec) -> Result<RunningContainer, Error>;
     fn signal(&self, id: &ContainerId, signal: i32) -> Result<(), Error>;
     /// Kills every process of the container.
     fn kill(&self, id: &ContainerId) -> Result<(), Error>;
-    /// Collects the exit of a container and releases its resources.
+    /// Collects the exit of a container. Its files stay for the next attempt.
     fn reap(&self, id: &ContainerId) -> Result<EndedContainer, Error>;
+    /// Deletes the files of a replica's last attempt, and releases its resources.
+    fn delete_files(&self, replica: ReplicaId);
     /// Deletes the log and the record.
     fn forget(&self, id: &ContainerId) -> Result<(), Error>;
     /// Returns the containers of an earlier runtime.
@@ -102,7 +104,7 @@ impl SharedRuntime {
 
 impl ContainerRuntime for SharedRuntime {
     fn launch(&self, spec: &ContainerSpec) -> Result<RunningContainer, Error> {
-        self.with(|runtime| runtime.launch(spec))
+        self.with(|runtime| runtime.launch_or_restart(spec, replica_part(&spec.id)))
     }
     fn signal(&self, id: &ContainerId, signal: i32) -> Result<(), Error> {
         self.with(|runtime| runtime.signal(id, signal))
@@ -111,7 +113,13 @@ impl ContainerRuntime for SharedRuntime {
         self.with(|runtime| runtime.kill(id))
     }
     fn reap(&self, id: &ContainerId) -> Result<EndedContainer, Error> {
-        self.with(|runtime| runtime.reap(id))
+        self.with(|runtime| runtime.reap_and_keep_files(id, replica_part(id)))
+    }
+    fn delete_files(&self, replica: ReplicaId) {
+        // A runtime that was shut down has deleted them already.
+        if let Some(runtime) = &*self.0.read().unwrap_or_else(PoisonError::into_inner) {
+            runtime.delete_files(&replica.to_string());
+        }
     }
     fn forget(&self, id: &ContainerId) -> Result<(), Error> {
         self.with(|runtime| runtime.forget(id))
@@ -218,6 +226,11 @@ impl ContainerRuntime for SharedRuntime {
 /// Returns the container id of one attempt: `1-2-57.1`.
 pub(crate) fn container_id(replica: ReplicaId, attempt: u32) -> ContainerId {
     ContainerId::new(format!("{replica}.{attempt}")).expect("digits, dashes and a dot are a container id")
+}
+
+/// Returns what the ids of all attempts of a replica share: `1-2-57`.
+fn replica_part(id: &ContainerId) -> &str {
+    id.as_str().rsplit_once('.').map_or(id.as_str(), |(replica, _)| replica)
 }
 
 /// Returns `None` for a container that this agent did not start.

@@ -50,6 +50,8 @@ pub(crate) enum Job {
         replica: ReplicaId,
         attempt: u32,
     },
+    /// Delete the files of a replica that has ended.
+    DeleteFiles(ReplicaId),
     /// Delete the attempt's log and record.
     Forget {
         replica: ReplicaId,

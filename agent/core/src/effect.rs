@@ -122,6 +122,8 @@ pub enum Effect {
     },
     /// Kill every process of the attempt.
     Kill { replica: ReplicaId, attempt: u32 },
+    /// No attempt follows: delete the writable layer, which each attempt leaves to the next one.
+    DeleteFiles { replica: ReplicaId },
     /// Delete the attempt's log and record. The runtime may not know the attempt any more.
     Forget { replica: ReplicaId, attempt: u32 },
     /// No replica and no live session refers to this spec any more.

@@ -191,6 +191,7 @@ impl AgentCore {
         replica.desired.stop_if_idle = None;
         let attempt = replica.observed.attempt;
         self.persist(Record::Ended { replica: id, attempt, ended });
+        self.effects.push(Effect::DeleteFiles { replica: id });
         self.unreported.insert(id);
     }
 }

@@ -8,7 +8,7 @@ use crate::effect::Effect;
 use crate::health::{CheckOutcome, Probe, ProbeTracker, ProbeVerdict};
 use crate::ids::ReplicaId;
 use crate::input::{LaunchFailure, ReplicaSample};
-use crate::replica::{Phase, SCRATCH_REMEDY};
+use crate::replica::{ManagedReplica, Phase, SCRATCH_REMEDY};
 use crate::report::{ExitStatus, Reason};
 use crate::startup_cpu::StartupCpu;
 use crate::units::{Millis, Timestamp};
@@ -174,6 +174,10 @@ impl AgentCore {
     }
 
     pub(crate) fn exited(&mut self, now: Timestamp, id: ReplicaId, attempt: u32, exit: ExitStatus) {
+        // An adopted container may belong to no replica, or to one that has ended.
+        if !self.replicas.get(&id).is_some_and(ManagedReplica::is_live) {
+            return self.effects.push(Effect::DeleteFiles { replica: id });
+        }
         let Some(replica) = self.live_attempt(id, attempt) else { return };
         if replica.observed.phase != Phase::Launching && !replica.has_process() {
             return;
@@ -218,7 +222,10 @@ impl AgentCore {
     fn crashed(&mut self, now: Timestamp, id: ReplicaId, exit: ExitStatus, description: String) {
         let (stable_after, max_crashes) = (self.config.stable_after, self.config.max_crashes);
         let Some(replica) = self.replicas.get_mut(&id) else { return };
-        let was_stable = replica.has_process() && now - replica.observed.started_at >= stable_after;
+        // The next attempt inherits a stale lock file or a full layer. However slowly these make it fail, only a new replica helps.
+        let observed = &replica.observed;
+        let has_worked = observed.was_ready && observed.filled_scratch_in != Some(observed.attempt);
+        let was_stable = has_worked && replica.has_process() && now - observed.started_at >= stable_after;
         let crashes = if was_stable { 1 } else { replica.observed.consecutive_crashes + 1 };
         replica.observed.consecutive_crashes = crashes;
         if crashes >= max_crashes {

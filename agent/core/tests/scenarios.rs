@@ -21,6 +21,7 @@ scenario!(first_replica);
 scenario!(lower_fence_rejected);
 scenario!(higher_fence_persisted_first);
 scenario!(crash_loop);
+scenario!(slow_crash_loop);
 scenario!(runs_are_not_restarted);
 scenario!(interactive_run_without_client);
 scenario!(stop_with_grace_and_kill);

@@ -73,6 +73,8 @@ impl Driver {
                 self.queue.supersede_freeze(replica);
                 self.queue.push(Job::Kill { replica, attempt });
             }
+            // Queued launches may need the replica's memory and address.
+            Effect::DeleteFiles { replica } => self.queue.push_urgent(Job::DeleteFiles(replica)),
             Effect::Forget { replica, attempt } => self.queue.push(Job::Forget { replica, attempt }),
             Effect::Freeze { replica, attempt, frozen, request } => self.freeze(replica, attempt, frozen, request),
             Effect::RejectFreeze { request, message } => self.freezes.reject(request, message),

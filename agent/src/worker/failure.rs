@@ -17,6 +17,8 @@ pub(super) fn of_image(error: &ImageError) -> LaunchFailure {
 pub(super) fn of_launch(error: &Error) -> LaunchFailure {
     let permanent = match error {
         Error::Spec(_) => true,
+        // A further attempt would be the same replica without its files.
+        Error::Restart(_) => true,
         Error::Step { failure, .. } => is_not_executable(&failure.step, failure.errno),
         _ => false,
     };

@@ -81,6 +81,7 @@ impl Worker {
             Job::Stop { replica, attempt, spec } => self.stop(replica, attempt, spec.as_deref()),
             Job::Kill { replica, attempt } => self.kill(replica, attempt),
             Job::Reap { replica, attempt } => self.reap(replica, attempt),
+            Job::DeleteFiles(replica) => self.containers.delete_files(replica),
             Job::Forget { replica, attempt } => self.forget(replica, attempt),
             Job::Freeze { replica, attempt, request, reply } => self.freeze(replica, attempt, request, reply),
             Job::Sample { replica, attempt } => {

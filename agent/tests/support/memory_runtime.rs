@@ -121,6 +121,7 @@ impl ContainerRuntime for MemoryRuntime {
         assert!(container.alive.is_none(), "{id} is reaped while it runs");
         Ok(ended(id, container.exit))
     }
+    fn delete_files(&self, _: bellows_agent_core::ReplicaId) {}
     fn forget(&self, id: &ContainerId) -> Result<(), Error> {
         self.lock().remove(id).map(drop).ok_or_else(|| Error::NoSuchContainer(id.clone()))
     }

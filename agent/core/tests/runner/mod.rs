@@ -71,6 +71,7 @@ impl Runner {
                 Input::LaunchFailed { replica: replica(1), attempt: number(2), failure }
             }
             "exited" => Input::Exited { replica: replica(1), attempt: number(2), exit: exit(words[3]) },
+            "layer-full" => Input::FailedWithFullScratch { replica: replica(1), attempt: number(2) },
             "listening" => Input::Listening { replica: replica(1), attempt: number(2), listening: words[3] == "yes" },
             "checked" => Input::Checked {
                 replica: replica(1),

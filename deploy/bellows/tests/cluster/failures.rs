@@ -1,7 +1,8 @@
 //! Apps that run out of memory or crash, and drained nodes.
 
 use super::support::events::Events;
-use super::support::machine;
+use super::support::{http, machine};
+use super::together::{shell, until_prints};
 use super::*;
 
 /// Returns the reasons of these events of an app.
@@ -47,6 +48,26 @@ fn a_crash_loop_backs_off_with_its_exit_code() {
     drop(events);
     let explained = bench.dev.cli.json(&["explain", "crasher"]).to_string();
     assert!(explained.contains("the next replica starts in"), "{explained}");
+    bench.end();
+}
+
+#[test]
+fn a_restart_keeps_the_files_and_a_stale_lock_gets_a_new_replica() {
+    machine(&["busybox"]);
+    let bench = with_busybox(&["--nodes", "1"]);
+    let cli = &bench.dev.cli;
+    let command = "[sh, -ec, 'mkdir /lock; echo -n x >>/starts; exec httpd -f -h /www']";
+    cli.apply(&app("queue", command, "ports: [80]\nroutes: [{path: /}]"), &["--wait"]);
+    let first = field(&cli.replicas("queue")[0], "id");
+    let state = "echo $BELLOWS_REPLICA $(cat /starts).";
+
+    shell(cli, "queue", "echo -n order >/www/1; busybox rmdir /lock; kill -9 2");
+    until_prints(cli, "queue", state, &format!("{first} xx."));
+    assert_eq!(http::body(([127, 0, 0, 1], 8080).into(), "/1"), "order");
+
+    shell(cli, "queue", "kill -9 2");
+    until_prints(cli, "queue", state, " x.");
+    assert_ne!(field(&cli.replicas("queue")[0], "id"), first);
     bench.end();
 }
 
