@@ -150,6 +150,7 @@ pub fn retire(
 pub fn advance_all(ctx: &mut LeaderContext<'_>, app: AppId) {
     let mut idle_ones = None;
     for slot in retiring(&ctx.view(), app) {
+        spare_preempted_work(ctx, slot);
         advance(ctx, slot, &mut idle_ones);
     }
 }
@@ -289,6 +290,26 @@ fn park(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
             retirement.never_ready = false;
         }
     });
+}
+
+/// Moves the deadline of a preempted replica, unless a higher priority or a minimum waits for it. If no app waits any
+/// more, it becomes surplus, so that its own app can use it again.
+fn spare_preempted_work(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
+    let is_due = replica.retirement.as_ref().is_some_and(|one| {
+        one.cause == RetirementCause::Preempted && one.stage != RetirementStage::Stopping && view.now >= one.deadline
+    });
+    let is_current = replica.role == ReplicaRole::Current && replica.ownership == OwnershipStatus::Declared;
+    if !is_due || !is_current || reclaim::may_be_cut(&view, replica) {
+        return;
+    }
+    let is_awaited = view.state.promised.on(replica.node).next().is_some();
+    let cause = if is_awaited { RetirementCause::Preempted } else { RetirementCause::Surplus };
+    let (app, deadline) = (replica.app, view.now + view.limits.min_observation);
+    ctx.state.change(slot, |replica| {
+        replica.retirement.iter_mut().for_each(|one| (one.cause, one.deadline) = (cause, deadline));
+    });
+    ctx.plan_at(app, deadline);
 }
 
 fn stop_at_deadline(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {

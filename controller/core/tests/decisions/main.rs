@@ -8,6 +8,7 @@ mod convergence;
 mod defaults;
 mod demand;
 mod fallback;
+mod first_replica;
 mod full_releases;
 mod idempotency;
 mod images;

@@ -63,6 +63,8 @@ pub(super) struct Victim {
     pub priority: i32,
     pub node: NodeId,
     pub resources: Resources,
+    /// Parking does not stop its work, so its end may cut a job. Set only for `Working`.
+    pub may_lose_work: bool,
 }
 
 impl Victim {
@@ -74,7 +76,7 @@ impl Victim {
         unused_for: Millis,
     ) -> Self {
         let (app, node, resources) = (replica.app, replica.node, replica.resources);
-        Self { kind, unused_for, rank: unused_for, slot, app, priority, node, resources }
+        Self { kind, unused_for, rank: unused_for, slot, app, priority, node, resources, may_lose_work: false }
     }
 }
 
@@ -171,7 +173,7 @@ fn kept_for_metrics(view: &ClusterView<'_>, app: AppId, status: &AppStatus) -> u
 }
 
 /// Returns how many replicas the app needs beside those for requests that get no answers. `None` while it has no such requests.
-fn replicas_without_stall(view: &ClusterView<'_>, status: &AppStatus) -> Option<u32> {
+pub(super) fn replicas_without_stall(view: &ClusterView<'_>, status: &AppStatus) -> Option<u32> {
     let partly = || status.scaling.as_ref()?.reading.demand.replicas_without_longer;
     status.requests.is_stalled(view.now).then_some(0).or_else(partly)
 }
@@ -290,6 +292,7 @@ impl Spare {
             VictimKind::Unready => self.unready > 0,
             VictimKind::StartingStandby => true,
             _ if is_higher => false,
+            VictimKind::Working if victim.may_lose_work && !claim.may_cut(victim.priority) => false,
             VictimKind::Working => (is_lower && claim.lacking > 0) || (claim.below_min > 0 && self.above_min > 0),
             VictimKind::Overdue => self.overdue > 0,
             VictimKind::Stalled => self.stalled > 0,

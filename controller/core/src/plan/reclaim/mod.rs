@@ -32,7 +32,7 @@ use crate::placement::promises::{
 use crate::placement::spread::SpreadState;
 use crate::placement::succession::beside_predecessor;
 use crate::state::app::AppStatus;
-use crate::state::replica::RetirementCause;
+use crate::state::replica::{Replica, RetirementCause};
 use candidates::{Victim, VictimKind};
 pub use candidates::{is_start_hopeless, is_yielding};
 use room::Reclaimable;
@@ -64,8 +64,11 @@ pub struct RoomClaim {
     trial: bool,
     /// For this many replicas it preempts apps of a lower priority.
     lacking: u32,
-    /// For this many it also preempts apps of the same priority that have more than their minimum.
+    /// For this many it also preempts apps of the same priority that have more than their minimum. The first
+    /// replica of an app with demand counts too.
     below_min: u32,
+    /// Whether the work of those apps is cut at their `drain_deadline`. That takes a declared minimum.
+    cuts_equals: bool,
 }
 
 impl RoomClaim {
@@ -76,8 +79,14 @@ impl RoomClaim {
             urgency: self.urgency.min(other.urgency),
             lacking: self.lacking.max(other.lacking),
             below_min: self.below_min.max(other.below_min),
+            cuts_equals: self.cuts_equals || other.cuts_equals,
             ..self
         }
+    }
+
+    /// Returns whether it may cut the work of a replica with this priority.
+    fn may_cut(self, priority: i32) -> bool {
+        priority < self.priority.0 || (priority == self.priority.0 && self.cuts_equals)
     }
 }
 
@@ -122,7 +131,8 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
     } else {
         view.needed(app).saturating_sub(running).max(u32::from(running == 1 && counts.outdated == 1))
     };
-    let below_min = if unplaced.trial { lacking } else { least.saturating_sub(running) };
+    let below_declared = if unplaced.trial { lacking } else { least.saturating_sub(running) };
+    let below_min = below_declared.max(u32::from(!unplaced.trial && running == 0));
     let is_inherited = unplaced.since < claims_known_at(view);
     (count > 0).then_some(RoomClaim {
         priority: Reverse(view.priority(app)),
@@ -136,7 +146,14 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
         trial: unplaced.trial,
         lacking,
         below_min,
+        cuts_equals: below_declared > 0,
     })
+}
+
+/// Returns whether an app waits for a preempted replica and may cut its work.
+pub fn may_be_cut(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let mut waiting = view.state.promised.on(replica.node).filter_map(|promise| claim_of(view, promise.app));
+    waiting.any(|claim| claim.may_cut(view.priority(replica.app)))
 }
 
 /// Counts the replicas that an operator's drain will end. A pool ends its own drain when room is missing.
@@ -172,10 +189,11 @@ pub fn take_room_back(ctx: &mut LeaderContext<'_>) {
             ctx.state.awaiting_room.insert(claim.app);
             promises::add(&ctx.view(), &mut promised, *claim, &reclaimable, &victims);
             // A stalled replica may only end once the claim's requests are refused.
-            let is_prompt = victims.iter().all(|victim| victim.kind != VictimKind::Stalled);
+            let is_prompt = victims.iter().all(|victim| victim.kind != VictimKind::Stalled)
+                && !reclaimable.waits_for_stalled(&ctx.view(), *claim);
             is_room_coming |= claim.urgency == Urgency::Wake && is_prompt;
             behind_stalls.extend((!is_prompt).then_some(claim.app));
-            victims.iter().for_each(|victim| give_up(ctx, *victim, claim.app));
+            victims.iter().for_each(|victim| give_up(ctx, *victim, *claim));
         } else if ctx.state.promised.has_app(claim.app) {
             promises::keep_unmet(&ctx.view(), &mut promised, *claim);
         }
@@ -261,10 +279,10 @@ fn own_trial_in_the_way(view: &ClusterView<'_>, claim: RoomClaim, spec: &AppSpec
     })
 }
 
-fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
+fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claim: RoomClaim) {
     // The name would tell one tenant about the apps of another.
     let spec = |app: AppId| ctx.model.apps.get(&app).map(|declared| &declared.current.spec);
-    let other = match spec(claimant).zip(spec(victim.app)) {
+    let other = match spec(claim.app).zip(spec(victim.app)) {
         Some((other, own)) if other.tenant == own.tenant => format!("app {}", other.name),
         _ => "another app".to_owned(),
     };
@@ -277,7 +295,7 @@ fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
         VictimKind::Idle => ("an idle", format!("it has been idle for {} s", victim.unused_for.0 / 1_000)),
         VictimKind::Unready => ("an unready", "it is neither ready nor required".to_owned()),
         VictimKind::Overdue => ("an unready", "its start takes too long".to_owned()),
-        VictimKind::Working => return preempt(ctx, victim, claimant, &other),
+        VictimKind::Working => return preempt(ctx, victim, claim, &other),
         VictimKind::StartingTrial => return,
         VictimKind::Standby | VictimKind::StartingStandby => {
             let reason = Reason::new(ROOM, format!("{other} needs its room, and it is in standby"));
@@ -297,10 +315,13 @@ fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId) {
     lower_count(ctx, victim, &format!("{other} needs the room of {state} replica"));
 }
 
-fn preempt(ctx: &mut LeaderContext<'_>, victim: Victim, claimant: AppId, other: &str) {
-    let why = match ctx.view().priority(claimant) > victim.priority {
-        true => "has a higher priority",
-        false => "has less than its minimum",
+fn preempt(ctx: &mut LeaderContext<'_>, victim: Victim, claim: RoomClaim, other: &str) {
+    let why = if claim.priority.0 > victim.priority {
+        "has a higher priority"
+    } else if claim.cuts_equals {
+        "has less than its minimum"
+    } else {
+        "has no replica"
     };
     let text = format!("{other} needs its room, and {why}");
     trial::accept_first_revision(ctx, victim.app, victim.slot);

@@ -7,7 +7,7 @@ use super::candidates::{Victim, VictimKind};
 use crate::context::ClusterView;
 use crate::ids::{AppId, ReplicaId};
 use crate::plan::retire::may_retire;
-use crate::plan::workers::{has_metrics, is_worker};
+use crate::plan::workers::{drain_time, has_metrics, is_worker};
 use crate::rules::RetirementCost;
 use crate::state::app::AppStatus;
 
@@ -63,7 +63,8 @@ pub(super) fn working_replicas(
             cost,
             id: std::cmp::Reverse(one.id),
         };
-        (rank, Victim::new(slot, one, priority, VictimKind::Working, Millis(0)))
+        let may_lose_work = one.observed.busy_mark || is_worker(view, one) || drain_time(view, one) == Millis(0);
+        (rank, Victim { may_lose_work, ..Victim::new(slot, one, priority, VictimKind::Working, Millis(0)) })
     });
     victims.collect()
 }

@@ -8,6 +8,7 @@ use bellows_types::units::{Millis, Resources};
 
 use super::candidates::{
     IDLE_FOR_OTHERS, Spare, Victim, VictimKind, candidates, is_about_to_end, is_in_long_job, is_slow_to_stop,
+    replicas_without_stall,
 };
 use super::preemption::working_replicas;
 use super::{RoomClaim, Urgency};
@@ -123,6 +124,14 @@ impl Reclaimable {
             Ordering::Equal => claim.below_min > 0,
             Ordering::Greater => false,
         })
+    }
+
+    /// Returns whether the current claim waits for a preempted replica whose requests get no answers and are not cut.
+    pub(super) fn waits_for_stalled(&self, view: &ClusterView<'_>, claim: RoomClaim) -> bool {
+        let preempted = self.used_nodes().filter_map(|(node, _)| self.preempted.get(&node)).flatten();
+        let mut uncut =
+            preempted.filter(|app| !claim.may_cut(view.priority(**app))).filter_map(|app| view.state.apps.get(app));
+        uncut.any(|status| replicas_without_stall(view, status).is_some())
     }
 
     /// Forgets the victims that no remaining claim may take.
