@@ -13,9 +13,10 @@ use crate::model::command::Refusal;
 use crate::model::operations::{OperationPhase, TransferSource};
 use crate::model::volumes::volume_keys;
 use crate::orphans::Orphan;
-use crate::placement::filters::{Filter, unsuitable};
+use crate::placement::filters::unsuitable;
 use crate::placement::own_room::{kept_against, reserved_by, size_with_rollback};
 use crate::pools::servers::{PoolServerState, all_servers};
+use crate::state::rejections::Filter;
 
 /// Nodes whose problems an error names.
 const MAX_NAMED: usize = 3;

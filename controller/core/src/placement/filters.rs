@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
-
 use super::measured::{UnusedMemoryFilter, delayed_wakes};
 use super::own_room::{kept_on, room_for};
 use super::promises::{leaves_promised_room, promised_nodes};
@@ -15,37 +13,10 @@ use crate::state::app::AppStatus;
 use crate::state::backoff::CrashBackoff;
 use crate::state::classes::EquivalenceClass;
 use crate::state::node::Liveness;
+use crate::state::rejections::Filter;
 use crate::state::replica::Replica;
 use bellows_types::app::{AppSpec, Constraint};
 use bellows_types::units::Resources;
-
-/// Why a node cannot take a replica. The first that applies is reported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub enum Filter {
-    /// The app's volumes are on another node.
-    NoVolume,
-    Cordoned,
-    Draining,
-    NotUp,
-    /// Its agent would ignore a field of the spec.
-    OldAgent,
-    /// Index of the constraint that its labels do not meet.
-    Constraint(usize),
-    DiskFull,
-    /// A standby replica of the app waits there for room to wake.
-    DelayedWake,
-    Cpu,
-    Memory,
-    /// Replicas are preempted there for another app, or one that is stopped keeps its room.
-    Promised,
-    MaxPerNode,
-    /// It lacks the label of the spread.
-    NoSpreadLabel,
-    /// One more replica there would exceed the allowed skew.
-    Spread,
-    /// It rejected a start for lack of room a moment ago.
-    RejectedRecently,
-}
 
 /// A request for replicas of one app.
 pub struct PlacementRequest<'a> {

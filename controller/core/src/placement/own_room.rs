@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::{KeptRoom, Millis, Resources, Timestamp};
 
-use super::filters::{Filter, out_of_service};
+use super::filters::out_of_service;
 use super::promises::has_apps_ahead;
 use super::succession::can_grow_to;
 use crate::context::{ClusterView, LeaderContext};
@@ -14,6 +14,7 @@ use crate::model::App;
 use crate::model::operations::Operation;
 use crate::state::kept_room::{KeptAmount, KeptPlaces};
 use crate::state::node::NodeStatus;
+use crate::state::rejections::Filter;
 use crate::state::replica::{Replica, ReplicaRole, RetirementCause};
 
 /// After the back-off, if there is one.

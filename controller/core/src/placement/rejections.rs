@@ -1,39 +1,59 @@
 //! Explains unplaced replicas: which filter rejected which nodes, and what would help.
 
-use std::collections::BTreeMap;
-
-use super::filters::{Filter, PlacementRequest, rejection};
+use super::classes::take_class;
+use super::filters::{PlacementRequest, rejection};
+use super::measured::placed_spec;
+use super::spread::SpreadState;
 use crate::context::ClusterView;
-use crate::ids::{AppId, NodeId};
-use crate::state::classes::EquivalenceClass;
+use crate::ids::AppId;
+use crate::model::Revision;
+use crate::state::classes::{ClassCache, EquivalenceClass};
+use crate::state::rejections::{Filter, RejectedNodes, Rejections};
 use bellows_types::app::{AppSpec, Constraint, ConstraintOperator};
 use bellows_types::reason::count;
-use bellows_types::units::Resources;
 
 /// Nodes named per filter.
 const MAX_NAMED: usize = 3;
 
-/// The nodes that one filter rejected.
-#[derive(Clone, Debug, Default)]
-struct RejectedNodes {
-    count: u32,
-    /// The first few.
-    named: Vec<NodeId>,
-    /// The most that one of them has free, by dimension.
-    free: Resources,
-    /// The largest capacity among them, by dimension.
-    capacity: Resources,
-    /// See [`PlacementRequest::is_memory_measured`].
-    is_memory_measured: bool,
-}
-
-/// All nodes that rejected a request, by the first filter that did.
-#[derive(Clone, Debug, Default)]
-pub struct Rejections(BTreeMap<Filter, RejectedNodes>);
-
 impl Rejections {
+    /// Returns why no node takes a replica of this revision. Asks every node, unless a sample confirms `earlier`.
+    pub fn find(
+        view: &ClusterView<'_>,
+        classes: &mut ClassCache,
+        app: AppId,
+        revision: &Revision,
+        trial: bool,
+        earlier: Option<Self>,
+    ) -> Self {
+        let spec = &*placed_spec(view, app, revision);
+        let class = take_class(classes, view, (app, spec), false);
+        let spread = SpreadState::of(view, app, spec, &class.class, false);
+        let is_memory_measured = spec.resources != revision.spec.resources;
+        let request = PlacementRequest { is_memory_measured, ..PlacementRequest::new(view, app, spec, spread, trial) };
+        let confirmed = earlier.filter(|earlier| earlier.holds_for_named_nodes(view, &request, &class.class));
+        let rejections = confirmed.unwrap_or_else(|| Self::collect(view, &request, &class.class));
+        class.put_back(classes);
+        rejections
+    }
+
+    /// Its cost does not grow with the cluster. Each unplaced app is tried again every second.
+    fn holds_for_named_nodes(
+        &self,
+        view: &ClusterView<'_>,
+        request: &PlacementRequest<'_>,
+        class: &EquivalenceClass,
+    ) -> bool {
+        let holds = |(filter, rejected): (&Filter, &RejectedNodes)| {
+            rejected.is_memory_measured == request.is_memory_measured
+                && rejected.named.iter().all(|node| {
+                    rejection(view, *node, request, class) == Some(*filter) && view.free_on(*node).fits(&rejected.free)
+                })
+        };
+        self.nodes() as usize == view.state.node_count() && self.0.iter().all(holds)
+    }
+
     /// Asks every node. The class must be up to date.
-    pub fn collect(view: &ClusterView<'_>, request: &PlacementRequest<'_>, class: &EquivalenceClass) -> Self {
+    fn collect(view: &ClusterView<'_>, request: &PlacementRequest<'_>, class: &EquivalenceClass) -> Self {
         let mut found = Self::default();
         for (node, status) in view.state.nodes() {
             let Some(filter) = rejection(view, node, request, class) else {

@@ -4,12 +4,13 @@ use std::borrow::Cow;
 
 use bellows_types::{AppSpec, Resources};
 
-use super::filters::{Filter, out_of_service};
+use super::filters::out_of_service;
 use super::own_room::{reserved_by, room_for};
 use super::promises::has_apps_ahead;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
 use crate::model::{App, Revision};
+use crate::state::rejections::Filter;
 
 /// Returns the node of the app's volumes, while an old replica there has yet to be retired for the newest revision.
 fn node_of_predecessor(view: &ClusterView<'_>, app: AppId) -> Option<NodeId> {

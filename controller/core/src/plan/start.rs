@@ -12,13 +12,13 @@ use crate::placement::measured::{
 };
 use crate::placement::rank::rank;
 use crate::placement::reason::placement_reason;
-use crate::placement::rejections::Rejections;
 use crate::placement::spread::SpreadState;
 use crate::placement::succession;
 use crate::state::allowance::{Allowance, GrantedAllowance};
 use crate::state::app::Unplaced;
 use crate::state::outbox::PendingOrder;
 use crate::state::placement::{PlacementDecision, StartReason};
+use crate::state::rejections::Rejections;
 use crate::state::replica::{ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaRole};
 use bellows_types::report::StandbyState;
 use bellows_types::{AppSpec, Reason};
@@ -222,20 +222,20 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     };
     let revision = declared.revision_to_start(trial);
     let spec = &*placed_spec(&ctx.view(), app, revision);
-    let (code, text, facts, rejected_nodes) =
+    let (code, text, rejected_nodes, rejections) =
         match (succession::obstacle(&ctx.view(), app), ctx.view().volume_obstacle(app, spec)) {
-            (Some(obstacle), _) => ("no_room", obstacle, Vec::new(), 1),
-            (None, Some(obstacle)) => ("no_volume", obstacle, Vec::new(), 0),
+            (Some(obstacle), _) => ("no_room", obstacle, 1, None),
+            (None, Some(obstacle)) => ("no_volume", obstacle, 0, None),
             (None, None) => {
-                let rejections = collect_rejections(ctx, app, revision, spec, trial);
+                let rejections = update_rejections(ctx, app, revision, trial);
                 let note = ctx.state.pools.notes.get(&app).filter(|note| !note.is_empty());
                 let pools = note.map(|note| format!(". Node pools: {note}")).unwrap_or_default();
                 let orphans = ctx.view().orphan_notice(app).map(|notice| format!("{notice}; ")).unwrap_or_default();
                 (
                     "no_room",
                     orphans + &rejections.summary(&ctx.view(), app, spec, missing) + &pools,
-                    rejections.facts(&ctx.view(), spec),
                     rejections.nodes(),
+                    Some(rejections),
                 )
             }
         };
@@ -245,7 +245,7 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     let before = status.unplaced.take();
     let is_new = before.as_ref().is_none_or(|before| before.text != text);
     let since = before.map_or(ctx.now, |before| before.since);
-    status.unplaced = Some(Unplaced { count: missing, trial, since, rejected_nodes, text: text.clone(), facts });
+    status.unplaced = Some(Unplaced { count: missing, trial, since, rejected_nodes, text: text.clone(), rejections });
     if ctx.state.unplaced.insert(app) && ctx.state.unplaced.len() == 1 {
         ctx.state.next_reclaim = ctx.now;
     }
@@ -255,22 +255,10 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     }
 }
 
-/// `spec` is the revision's [`placed_spec`].
-fn collect_rejections(
-    ctx: &mut LeaderContext<'_>,
-    app: AppId,
-    revision: &Revision,
-    spec: &AppSpec,
-    trial: bool,
-) -> Rejections {
+fn update_rejections(ctx: &mut LeaderContext<'_>, app: AppId, revision: &Revision, trial: bool) -> Rejections {
+    let earlier = ctx.state.apps.get_mut(&app).and_then(|status| status.unplaced.as_mut()?.rejections.take());
     let mut classes = std::mem::take(&mut ctx.state.classes);
-    let view = ctx.view();
-    let class = take_class(&mut classes, &view, (app, spec), false);
-    let spread = SpreadState::of(&view, app, spec, &class.class, false);
-    let is_memory_measured = spec.resources != revision.spec.resources;
-    let request = PlacementRequest { is_memory_measured, ..PlacementRequest::new(&view, app, spec, spread, trial) };
-    let rejections = Rejections::collect(&view, &request, &class.class);
-    class.put_back(&mut classes);
+    let rejections = Rejections::find(&ctx.view(), &mut classes, app, revision, trial, earlier);
     ctx.state.classes = classes;
     rejections
 }

@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::backoff::CrashBackoff;
 use super::crashes::CrashLoopEnd;
 use super::rebalance::AppMoves;
+use super::rejections::Rejections;
 use super::replica::ReplicaCounts;
 use super::replica_index::ReplicaIndex;
 use super::requests::RequestCounts;
@@ -164,6 +165,7 @@ pub struct Unplaced {
     pub rejected_nodes: u32,
     /// One sentence, with what would help most.
     pub text: String,
-    /// One line per filter: how many nodes, which, and what would help.
-    pub facts: Vec<String>,
+    /// What `text` sums up, unless a volume is the obstacle. On a large cluster its counts may be out of date.
+    #[serde(skip)]
+    pub rejections: Option<Rejections>,
 }

@@ -26,6 +26,7 @@ pub mod pools;
 pub mod promises;
 pub mod quotas;
 pub mod rebalance;
+pub mod rejections;
 pub mod replica;
 pub mod replica_index;
 pub mod replica_store;

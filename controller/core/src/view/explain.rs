@@ -11,9 +11,12 @@ use crate::ids::{AppId, ReplicaId};
 use crate::model::App;
 use crate::model::apply::POLICIES;
 use crate::placement::filters::{has_reached_max_per_node, out_of_service};
+use crate::placement::measured::placed_spec;
 use crate::plan::rollout::blockers;
 use crate::state::app::AppStatus;
+use crate::state::classes::ClassCache;
 use crate::state::rebalance::RunningMove;
+use crate::state::rejections::Rejections;
 use crate::state::replica::Reachability;
 
 use bellows_types::reason::count;
@@ -188,7 +191,8 @@ impl View<'_> {
                 format!("{nodes} rejected them since {}, each for the first reason that applies", unplaced.since.utc())
             }
         };
-        let mut facts = unplaced.facts.clone();
+        let mut facts =
+            if unplaced.rejections.is_some() { self.rejections_now(id, unplaced.trial)? } else { Vec::new() };
         facts.extend(self.state()?.pools.notes.get(&id).filter(|note| !note.is_empty()).cloned());
         if self.state()?.awaiting_room.contains(&id) {
             facts.push("replicas of other apps are ending to make room".to_owned());
@@ -197,6 +201,14 @@ impl View<'_> {
             facts.extend(self.longest_stop(id, unplaced.trial));
         }
         Some(Answer::new(question, answer, facts))
+    }
+
+    /// Asks every node, and returns one line for each filter.
+    fn rejections_now(&self, app: AppId, is_trial: bool) -> Option<Vec<String>> {
+        let view = self.cluster()?;
+        let revision = view.model.apps.get(&app)?.revision_to_start(is_trial);
+        let rejections = Rejections::find(&view, &mut ClassCache::default(), app, revision, is_trial, None);
+        Some(rejections.facts(&view, &placed_spec(&view, app, revision)))
     }
 
     /// Names a replica whose end would free room where the app can run. It may belong to an app that was removed, which no other answer mentions.

@@ -364,3 +364,26 @@ fn requests_are_held_longer_when_a_node_could_not_launch_the_replica() {
         assert_eq!(cluster.agents[&NODE].routes[&web].0.terms.hold.time, expected);
     }
 }
+
+#[test]
+fn a_retry_asks_a_sample_of_the_nodes_and_explain_asks_all() {
+    let mut cluster = TestCluster::new(Config::default());
+    let nodes =
+        [1, 2, 3, 4, 5].map(|number| cluster.join(&format!("n{number}"), resources(100, 8_192), Default::default()));
+    cluster.request(apply(app("web", 1)));
+    cluster.run(Millis(5_000));
+    let web = cluster.app("web");
+    let summary = |cluster: &TestCluster| {
+        cluster.core.view().app(web).and_then(|row| row.unplaced).expect("it fits nowhere").text
+    };
+
+    cluster.set_disk_full(nodes[4], true);
+    cluster.run(Millis(3_000));
+    assert!(summary(&cluster).contains("5 with too little CPU"), "{}", summary(&cluster));
+    let explained = format!("{:?}", cluster.core.view().explain_app(web));
+    assert!(explained.contains("1 node (n5) with a full disk"), "{explained}");
+
+    cluster.set_disk_full(nodes[0], true);
+    cluster.run(Millis(3_000));
+    assert!(summary(&cluster).contains("2 with a full disk, 3 with too little CPU"), "{}", summary(&cluster));
+}

@@ -1,0 +1,54 @@
+//! Why nodes do not take a replica. `placement::rejections` finds it out and puts it into words.
+
+use std::collections::BTreeMap;
+
+use bellows_types::units::Resources;
+use serde::Serialize;
+
+use crate::ids::NodeId;
+
+/// Why a node cannot take a replica. The first that applies is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub enum Filter {
+    /// The app's volumes are on another node.
+    NoVolume,
+    Cordoned,
+    Draining,
+    NotUp,
+    /// Its agent would ignore a field of the spec.
+    OldAgent,
+    /// Index of the constraint that its labels do not meet.
+    Constraint(usize),
+    DiskFull,
+    /// A standby replica of the app waits there for room to wake.
+    DelayedWake,
+    Cpu,
+    Memory,
+    /// Replicas are preempted there for another app, or one that is stopped keeps its room.
+    Promised,
+    MaxPerNode,
+    /// It lacks the label of the spread.
+    NoSpreadLabel,
+    /// One more replica there would exceed the allowed skew.
+    Spread,
+    /// It rejected a start for lack of room a moment ago.
+    RejectedRecently,
+}
+
+/// The nodes that one filter rejected.
+#[derive(Clone, Debug, Default)]
+pub struct RejectedNodes {
+    pub count: u32,
+    /// The first few.
+    pub named: Vec<NodeId>,
+    /// The most that one of them has free, by dimension.
+    pub free: Resources,
+    /// The largest capacity among them, by dimension.
+    pub capacity: Resources,
+    /// The request had the app's measured memory instead of the declared one.
+    pub is_memory_measured: bool,
+}
+
+/// All nodes that rejected a request, by the first filter that did.
+#[derive(Clone, Debug, Default)]
+pub struct Rejections(pub BTreeMap<Filter, RejectedNodes>);
