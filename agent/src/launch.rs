@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use bellows_agent_core::ReplicaId;
 use bellows_agent_core::input::SingleRun;
 use bellows_image::{Image, ImageUser};
+use bellows_linux::capabilities;
 use bellows_proto::types::{AppSpec, Confinement, ContainerOptions, DiskRates, EgressRule};
 use bellows_runtime::spec::EgressTarget;
 use bellows_runtime::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User, names};
@@ -41,9 +42,9 @@ pub(crate) fn container_spec(
         limits: container_limits(app),
         egress: app.egress,
         egress_to: egress_targets(&app.egress_to),
-        drop_capabilities: numbers(app, |security| &security.drop_capabilities, names::capability),
+        drop_capabilities: numbers(app, |security| &security.drop_capabilities, capabilities::default_number),
         deny_calls: numbers(app, |security| &security.deny_calls, names::syscall),
-        add_capabilities: numbers(app, |security| &security.add_capabilities, names::grantable_capability),
+        add_capabilities: numbers(app, |security| &security.add_capabilities, capabilities::grantable_number),
         add_calls: numbers(app, |security| &security.add_calls, names::grantable_syscall),
         stop_signal: stop_signal(Some(app), config.stop_signal),
         extra_hosts: options.extra_hosts.iter().map(|(name, address)| (name.clone(), address.parse().ok())).collect(),

@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bellows_client::Credential;
+use bellows_image::files::replace_file;
 use bellows_registry::blocking;
 use bellows_types::error_chain;
 use tokio::sync::Mutex;
 
-use crate::auth::Credential;
 use crate::clock::wall_clock;
 use crate::driver::Handle;
 use crate::error::{StartError, not_writable};
@@ -48,7 +49,8 @@ impl AdminCredential {
             tenant: None,
         };
         let path = self.path.clone();
-        blocking(move || credential.save(&path).map_err(not_writable(&path))).await?;
+        let bytes = serde_json::to_vec_pretty(&credential).expect("strings can be serialized");
+        blocking(move || replace_file(&path, &bytes, 0o600).map_err(not_writable(&path))).await?;
         *written = Some(current);
         Ok(())
     }

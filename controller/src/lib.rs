@@ -48,7 +48,7 @@ mod web;
 
 pub mod storage;
 
-pub use auth::{AuthorityError, Credential, CredentialError};
+pub use auth::AuthorityError;
 pub use config::{ControllerConfig, DEFAULT_CERTIFICATE_LIFE, FEATURE_LEVEL, PermittedOption, PermittedOptions, Rules};
 pub use controller::Controller;
 pub use convert::settings_to_wire;

@@ -25,4 +25,4 @@ pub use net::for_tests as net_for_tests;
 pub use net::{CallSockets, EgressRefusal, InheritedCallSockets, bytes_acknowledged, egress_refusal};
 pub use net::{ChainManager, DroppingChain, chains_that_block_egress, chains_that_drop_by_default, firewalld};
 pub use net::{INGRESS_ADDRESS, bind_to_ingress_address};
-pub use spec::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User, is_container_sysctl};
+pub use spec::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User};

@@ -3,10 +3,11 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use bellows_linux::{ULIMITS, capabilities, is_container_sysctl, syscalls};
 use serde::{Deserialize, Serialize};
 
-use crate::kernel::{capability, seccomp};
 use crate::mount_spec::ContainerMount;
+use crate::names;
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SpecError {
@@ -119,31 +120,7 @@ pub struct ResourceLimit {
     pub hard: u64,
 }
 
-/// Names of resource limits, as in `docker run --ulimit`.
-const ULIMITS: [(&str, u32); 15] = [
-    ("core", libc::RLIMIT_CORE),
-    ("cpu", libc::RLIMIT_CPU),
-    ("data", libc::RLIMIT_DATA),
-    ("fsize", libc::RLIMIT_FSIZE),
-    ("locks", libc::RLIMIT_LOCKS),
-    ("memlock", libc::RLIMIT_MEMLOCK),
-    ("msgqueue", libc::RLIMIT_MSGQUEUE),
-    ("nice", libc::RLIMIT_NICE),
-    ("nofile", libc::RLIMIT_NOFILE),
-    ("nproc", libc::RLIMIT_NPROC),
-    ("rss", libc::RLIMIT_RSS),
-    ("rtprio", libc::RLIMIT_RTPRIO),
-    ("rttime", libc::RLIMIT_RTTIME),
-    ("sigpending", libc::RLIMIT_SIGPENDING),
-    ("stack", libc::RLIMIT_STACK),
-];
-
 impl ResourceLimit {
-    /// Returns the names that [`Self::resource`] accepts.
-    pub fn names() -> impl Iterator<Item = &'static str> {
-        ULIMITS.into_iter().map(|(name, _)| name)
-    }
-
     /// Returns the RLIMIT_* number for a name such as `nofile`.
     pub fn resource(name: &str) -> Option<u32> {
         ULIMITS.into_iter().find(|(known, _)| *known == name).map(|(_, resource)| resource)
@@ -152,13 +129,6 @@ impl ResourceLimit {
     pub fn name(&self) -> &'static str {
         ULIMITS.into_iter().find(|(_, resource)| *resource == self.resource).map_or("unknown", |(name, _)| name)
     }
-}
-
-/// Returns whether a sysctl belongs to a namespace that each container has for itself.
-pub fn is_container_sysctl(name: &str) -> bool {
-    const PREFIXES: [&str; 4] = ["net.", "kernel.shm", "kernel.msg", "fs.mqueue."];
-    let is_path = name.split('.').all(|part| !part.is_empty() && !part.contains('/'));
-    is_path && (name == "kernel.sem" || PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -252,9 +222,9 @@ pub struct ContainerSpec {
     pub drop_capabilities: Vec<u8>,
     /// Numbers of system calls removed from the default filter.
     pub deny_calls: Vec<u32>,
-    /// Numbers of capabilities beyond the default set. Only those of `names::grantable_capabilities` are accepted.
+    /// Numbers of capabilities beyond the default set. Only those of [`capabilities::GRANTABLE`] are accepted.
     pub add_capabilities: Vec<u8>,
-    /// Numbers of system calls beyond the default filter. Only those of `names::grantable_syscalls` are accepted.
+    /// Numbers of system calls beyond the default filter. Only those of [`syscalls::GRANTABLE`] are accepted.
     pub add_calls: Vec<u32>,
     /// Allows connections to addresses beyond the node. Incoming connections from there are blocked in any case.
     pub egress: bool,
@@ -394,17 +364,20 @@ impl ContainerSpec {
     /// Enforced whatever the caller's privileges and the administrator's settings are.
     fn check_more(&self) -> Result<(), SpecError> {
         let never = |what, number| SpecError::NeverGiven { id: self.id.clone(), what, number };
-        let capability = |number: &&u8| !capability::GRANTABLE.iter().any(|(_, more)| more == *number);
+        let capability = |number: &&u8| !capabilities::GRANTABLE.iter().any(|(_, more)| more == *number);
         if let Some(number) = self.add_capabilities.iter().find(capability) {
             return Err(never("capability", (*number).into()));
         }
-        let call = |number: &&u32| !seccomp::GRANTABLE.iter().any(|(_, more)| *more == i64::from(**number));
+        let call = |number: &&u32| !syscalls::GRANTABLE.iter().any(|name| names::number(name) == Some(**number));
         if let Some(number) = self.add_calls.iter().find(call) {
             return Err(never("system call", *number));
         }
-        let denied = |(_, number): &&(&str, i64)| self.deny_calls.iter().any(|denied| i64::from(*denied) == *number);
-        match seccomp::REQUIRED.iter().find(denied) {
-            Some((name, number)) => Err(SpecError::Needed { id: self.id.clone(), name, number: *number as u32 }),
+        let required = |number: &u32| {
+            let name = syscalls::REQUIRED.into_iter().find(|name| names::number(name) == Some(*number))?;
+            Some((name, *number))
+        };
+        match self.deny_calls.iter().find_map(required) {
+            Some((name, number)) => Err(SpecError::Needed { id: self.id.clone(), name, number }),
             None => Ok(()),
         }
     }

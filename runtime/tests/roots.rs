@@ -11,7 +11,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 
-use bellows_runtime::{ContainerSpec, Runtime, names};
+use bellows_runtime::{ContainerSpec, Runtime};
 use bellows_testkit::needs;
 use rustix::thread::LinkNameSpaceType;
 use support::{TestNode, launch_in_its_turn, lines, test_node, wait_until};
@@ -133,7 +133,7 @@ fn a_container_with_added_capabilities_keeps_its_root() {
     let spec = |name: &str| {
         let mut spec = node.spec(name, &["-"]);
         spec.root = image.clone();
-        spec.add_capabilities = names::grantable_capability("sys_ptrace").into_iter().collect();
+        spec.add_capabilities = bellows_linux::capabilities::grantable_number("sys_ptrace").into_iter().collect();
         spec
     };
     let all = ["a", "b", "c", "d"].map(|name| life(&runtime, spec(name), ":", nothing).fsid);

@@ -4,7 +4,6 @@
 mod anonymous;
 mod authority;
 mod call;
-mod credential;
 mod renewing;
 mod role;
 mod token;
@@ -13,7 +12,6 @@ pub(crate) use anonymous::{AnonymousConnections, AnonymousSlot, NoSlot};
 pub use authority::AuthorityError;
 pub(crate) use authority::{Authority, CREDENTIAL_LIFE, Identity, key_fingerprint};
 pub(crate) use call::{ApiCall, AuditNotes};
-pub use credential::{Credential, CredentialError};
 pub(crate) use renewing::{RenewingCertificate, certified_key};
 pub(crate) use role::{Caller, CallerConnection, ClientCertificate, connection_of, member_of, node_of};
 pub(crate) use token::{JoinToken, bearer_account, hash_secret, join_token_id, new_api_token};

@@ -27,6 +27,7 @@ use std::process::ExitCode;
 use bellows_appfile::units;
 use bellows_cli::{connection, execution, failure, globals, output, signals};
 use bellows_ingress::process::{HELPER_COMMAND, INGRESS_COMMAND};
+use bellows_runtime::handle::LauncherCommand;
 
 /// Hidden command: the demo app, started inside its containers.
 const DEMO: &str = "demo-app";
@@ -37,7 +38,7 @@ fn main() -> ExitCode {
         return verbs::oci::main(&args[first..]);
     }
     match args.get(1).map(OsString::as_os_str).and_then(OsStr::to_str) {
-        Some(execution::LAUNCHER) => std::process::exit(bellows_runtime::launch::launcher_main()),
+        Some(LauncherCommand::SUBCOMMAND) => std::process::exit(bellows_runtime::launch::launcher_main()),
         Some(INGRESS_COMMAND) => ingress::main(bellows_ingress::process::run_ingress),
         Some(HELPER_COMMAND) => ingress::main(bellows_ingress::process::run_socket_helper),
         Some(DEMO) => cli::run_demo_app(),

@@ -2,12 +2,7 @@
 
 use std::future::Future;
 
-use bellows_runtime::handle::LauncherCommand;
-
 use crate::failure::Failure;
-
-/// Hidden command: a launcher process of the container runtime, started by an agent.
-pub const LAUNCHER: &str = "runtime-launcher";
 
 pub fn require_root(command: &str) -> Result<(), Failure> {
     if nix::unistd::geteuid().is_root() {
@@ -42,11 +37,6 @@ pub fn exit_on_panic() {
         print(panic);
         std::process::exit(EXIT_CODE);
     }));
-}
-
-/// Starts launchers from the running executable, even after an upgrade has replaced the file: each version understands its own launchers only.
-pub fn launcher() -> LauncherCommand {
-    LauncherCommand { program: "/proc/self/exe".into(), args: vec![LAUNCHER.into()] }
 }
 
 fn no_runtime(error: std::io::Error) -> Failure {

@@ -6,7 +6,6 @@
 
 pub mod app_log_stream;
 pub mod connection;
-pub mod demo_image;
 pub mod escape;
 pub mod execution;
 pub mod failure;

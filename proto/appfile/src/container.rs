@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use bellows_linux::is_container_sysctl;
 use bellows_proto::types::{AppSpec, ContainerOptions, Ulimit};
-use bellows_runtime::{ResourceLimit, is_container_sysctl};
 use bellows_types::app::bounds;
 use bellows_types::app::container::{STOP_SIGNALS, is_host_address};
 use bellows_types::app::names::is_alias;
@@ -71,7 +71,7 @@ fn hostname() -> ValueFormat<String> {
 
 fn ulimits() -> ValueFormat<Vec<Ulimit>> {
     let mut block = BlockFormat::<Vec<Ulimit>>::new("names and limits, for example `nofile: 65536`");
-    for name in ResourceLimit::names() {
+    for (name, _) in bellows_linux::ULIMITS {
         let get = move |all: &Vec<Ulimit>| all.iter().find(|limit| limit.name == name).cloned();
         let set = move |all: &mut Vec<Ulimit>, limit| all.push(Ulimit { name: name.to_owned(), ..limit });
         block.mapped_field(name, ulimit(), get, set).describe("");

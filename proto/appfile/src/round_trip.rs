@@ -19,7 +19,7 @@ fn examples() -> Vec<Value> {
     let everything = include_str!("../../../deploy/config/everything.yaml");
     let demand = include_str!("../../../deploy/config/demand.yaml");
     let ulimits: serde_json::Map<_, _> =
-        bellows_runtime::ResourceLimit::names().map(|name| (name.to_owned(), json!(1))).collect();
+        bellows_linux::ULIMITS.into_iter().map(|(name, _)| (name.to_owned(), json!(1))).collect();
     let rest = json!({
         "name": "db", "image": "db", "ulimits": ulimits,
         "policy": { "max": 2, "idle_grace": "auto", "concurrency": { "target": 5 } },

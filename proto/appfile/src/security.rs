@@ -1,7 +1,7 @@
 //! `egress`, `allow` and the block `security`. Capabilities and system calls have the kernel's names in lower case.
 
+use bellows_linux::{capabilities, syscalls};
 use bellows_proto::types::{AppSpec, Confinement, EgressRule};
-use bellows_runtime::names;
 use bellows_types::app::access::{is_caller, parse_range};
 use serde_json::json;
 
@@ -68,22 +68,22 @@ fn egress_rule() -> ValueFormat<EgressRule> {
 fn confinement() -> ValueFormat<Confinement> {
     let mut block = BlockFormat::<Confinement>::new("fields, for example {drop_capabilities: [net_raw]}");
 
-    let item = one_of(names::capabilities(), "Capability", "capability that replicas have");
+    let item = one_of(capabilities::defaults(), "Capability", "capability that replicas have");
     block
         .field("drop_capabilities", list("a list, for example [net_raw]", item), |all| &mut all.drop_capabilities)
         .describe("Capabilities to remove");
 
-    let item = one_of(names::syscalls(), "SystemCall", "system call that can be denied");
+    let item = one_of(syscalls::deniable(), "SystemCall", "system call that can be denied");
     block
         .field("deny_calls", list("a list of system calls, for example [ptrace]", item), |all| &mut all.deny_calls)
         .describe("System calls to deny; they fail with EPERM");
 
-    let item = one_of(names::grantable_capabilities(), "AdditionalCapability", "capability that can be added");
+    let item = one_of(capabilities::grantable(), "AdditionalCapability", "capability that can be added");
     block
         .field("add_capabilities", list("a list, for example [sys_ptrace]", item), |all| &mut all.add_capabilities)
         .describe("Capabilities to add; `bellows settings add --allow-capability` must permit them");
 
-    let item = one_of(names::grantable_syscalls(), "AdditionalSystemCall", "system call that can be added");
+    let item = one_of(syscalls::GRANTABLE.into_iter(), "AdditionalSystemCall", "system call that can be added");
     block
         .field("add_calls", list("a list, for example [io_uring_setup]", item), |all| &mut all.add_calls)
         .describe("System calls to allow; `bellows settings add --allow-call` must permit them");

@@ -1,10 +1,12 @@
 //! Connections to controllers, for agents, commands and other controllers.
 
+mod credential;
 mod dial;
 mod pinned;
 mod token;
 mod trust;
 
+pub use credential::{Credential, CredentialError};
 pub use dial::{
     DialError, SERVER_NAME, anonymous_tls, connect, connect_any, endpoint, join_endpoint, mutual_tls, with_scheme,
 };

@@ -17,6 +17,16 @@ pub struct LauncherCommand {
     pub args: Vec<OsString>,
 }
 
+impl LauncherCommand {
+    /// The first argument with which an executable must call [`crate::launch::launcher_main`].
+    pub const SUBCOMMAND: &str = "runtime-launcher";
+
+    /// Uses the running executable, even after an upgrade has replaced the file: each version understands only its own launchers.
+    pub fn of_this_executable() -> Self {
+        Self { program: "/proc/self/exe".into(), args: vec![Self::SUBCOMMAND.into()] }
+    }
+}
+
 /// How many slots (address, cgroups, id range) are kept ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolSizes {

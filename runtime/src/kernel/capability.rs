@@ -1,28 +1,12 @@
 //! Capabilities of containers: Docker's default set, with removals and grants.
 
+use bellows_linux::capabilities::DEFAULT_NAMES;
+
 /// CAP_CHECKPOINT_RESTORE, the highest known number.
 pub const LAST: u8 = 40;
 
 /// `kill`, `setgid` and `setuid`, to become the program's user and to forward signals to it. An execution drops those that the bounding set lacks.
 pub const UNTIL_EXECUTION: u64 = bits(&[5, 6, 7]);
-
-/// Docker's default set.
-pub const DEFAULT_NAMES: [(&str, u8); 14] = [
-    ("chown", 0),
-    ("dac_override", 1),
-    ("fowner", 3),
-    ("fsetid", 4),
-    ("kill", 5),
-    ("setgid", 6),
-    ("setuid", 7),
-    ("setpcap", 8),
-    ("net_bind_service", 10),
-    ("net_raw", 13),
-    ("sys_chroot", 18),
-    ("mknod", 27),
-    ("audit_write", 29),
-    ("setfcap", 31),
-];
 
 /// [`DEFAULT_NAMES`] as a bit set.
 pub const DEFAULT: u64 = {
@@ -34,19 +18,6 @@ pub const DEFAULT: u64 = {
     }
     bits(&numbers)
 };
-
-/// Capabilities that an administrator can grant beyond the default set. Inside a container's user namespace, each of them affects only what belongs to
-/// that container.
-pub const GRANTABLE: [(&str, u8); 8] = [
-    ("linux_immutable", 9),
-    ("net_broadcast", 11),
-    ("ipc_lock", 14),
-    ("ipc_owner", 15),
-    ("sys_ptrace", 19),
-    ("sys_nice", 23),
-    ("sys_resource", 24),
-    ("lease", 28),
-];
 
 /// Returns the default set without `dropped` and with `added`.
 pub fn adjusted_set(dropped: &[u8], added: &[u8]) -> u64 {
@@ -67,6 +38,8 @@ const fn bits(numbers: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use bellows_linux::capabilities::GRANTABLE;
+
     use super::*;
 
     #[test]

@@ -27,7 +27,7 @@ fn granted_privileges_work_and_others_are_refused() {
     // The bounding set in `/proc` gains CAP_SYS_PTRACE, which still has no effect on processes of the host.
     let mut capable = node.spec("more", &["/bin/escape", "says", "/proc/self/status", "00000000a80c25fb"]);
     assert_eq!(meets(&runtime, &capable), AttemptResult::Nothing);
-    capable.add_capabilities = names::grantable_capability("sys_ptrace").into_iter().collect();
+    capable.add_capabilities = bellows_linux::capabilities::grantable_number("sys_ptrace").into_iter().collect();
     assert_eq!(meets(&runtime, &capable), AttemptResult::Got);
     capable.args = ["/bin/escape", "trace", "1"].map(str::to_owned).to_vec();
     assert_eq!(meets(&runtime, &capable), AttemptResult::Refused(libc::EPERM));

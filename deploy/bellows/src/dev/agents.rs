@@ -7,13 +7,13 @@ use std::task::Poll;
 
 use bellows_agent::{Agent, AgentConfig, Links, NodeIngress, ReplicaShutdown};
 use bellows_ingress::IngressConfig;
+use bellows_runtime::handle::LauncherCommand;
 use bellows_types::error_chain;
 use bellows_types::ports::{INGRESS_PORT, INGRESS_TLS_PORT, LINK_PORT};
 
 use super::addresses::link_address;
 use super::cluster::DevConfig;
 use super::plan::NodePlan;
-use crate::execution;
 use crate::failure::Failure;
 
 /// Joins the cluster and adopts the replicas of an earlier start.
@@ -54,7 +54,7 @@ pub async fn start(
         }),
         links: Links::Fixed(SocketAddr::from((link_address(plan), LINK_PORT))),
         name_servers: None,
-        launcher: execution::launcher(),
+        launcher: LauncherCommand::of_this_executable(),
         metrics: None,
     };
     let started = Agent::start(config).await;

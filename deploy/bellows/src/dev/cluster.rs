@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use bellows_agent::Agent;
-use bellows_cli::{demo_image, requests};
+use bellows_bench::demo_image;
+use bellows_cli::requests;
 use bellows_controller::{Controller, ControllerConfig};
 use bellows_image::Store;
 use bellows_proto::operator::CreateTokenRequest;

@@ -16,7 +16,7 @@ pub fn app(tenant: &str) -> Result<AppSpec, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bellows_cli::demo_image::{NAME, PORT};
+    use bellows_bench::demo_image::{NAME, PORT};
     use bellows_proto::types::app_spec::Scale;
     use bellows_proto::types::policy::Reading;
 

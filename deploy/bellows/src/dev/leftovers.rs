@@ -1,11 +1,11 @@
 //! Removes nodes that an earlier `dev` with this folder had and this one lacks. Agents adopt the others.
 
 use bellows_agent::StartError;
+use bellows_runtime::handle::LauncherCommand;
 use bellows_runtime::{Runtime, RuntimeConfig};
 use bellows_types::error_chain;
 
 use super::plan::NodePlan;
-use crate::execution;
 use crate::failure::Failure;
 
 /// Stops everything that runs on the node and removes its folder.
@@ -31,7 +31,7 @@ pub fn stop_all(plan: &NodePlan) -> Result<(), StartError> {
 fn runtime_config(plan: &NodePlan) -> RuntimeConfig {
     // The agent uses the same folder for its runtime.
     let state = plan.state.join("runtime");
-    let mut config = RuntimeConfig::new(state, plan.cgroup.clone(), plan.subnet, execution::launcher());
+    let mut config = RuntimeConfig::new(state, plan.cgroup.clone(), plan.subnet, LauncherCommand::of_this_executable());
     config.capacity = Some(plan.capacity);
     config.uid_base = plan.uid_base;
     config

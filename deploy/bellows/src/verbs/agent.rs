@@ -7,6 +7,7 @@ use std::time::Duration;
 use bellows_agent::{Agent, AgentConfig, HealthAddress, Links, NodeIngress, ReplicaShutdown};
 use bellows_ingress::{IngressConfig, ProxyRange, TlsConfig, TrustedProxies};
 use bellows_runtime::Runtime;
+use bellows_runtime::handle::LauncherCommand;
 use bellows_runtime::handle::{Capacity, Feature, Ipv4Subnet};
 use bellows_types::ports::{AGENT_METRICS_PORT, HEALTH_PORT, INGRESS_PORT, INGRESS_TLS_PORT};
 use clap::Args;
@@ -298,7 +299,7 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
         links,
         metrics,
         name_servers: Some(arguments.name_servers).filter(|servers| !servers.is_empty()),
-        launcher: execution::launcher(),
+        launcher: LauncherCommand::of_this_executable(),
         name,
     })
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use bellows_controller::Credential;
+use bellows_client::Credential;
 use bellows_image::files::replace_file;
 use clap::Subcommand;
 use serde_json::json;

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use bellows_controller::{PermittedOption, PermittedOptions, settings_to_wire};
+use bellows_linux::{capabilities, syscalls};
 use bellows_proto::operator::UpdateSettingsRequest;
 use bellows_proto::types::{AccessSettings, AcmeSettings, Settings};
-use bellows_runtime::names;
 use bellows_types::capability::{ACCOUNTS, ROUTE_CERTIFICATES};
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -147,11 +147,11 @@ pub struct AllowFlags {
 }
 
 fn allowed_capability(text: &str) -> Result<PermittedOption, String> {
-    allowance(text, &names::grantable_capabilities().collect::<Vec<_>>())
+    allowance(text, &capabilities::grantable().collect::<Vec<_>>())
 }
 
 fn allowed_call(text: &str) -> Result<PermittedOption, String> {
-    allowance(text, &names::grantable_syscalls().collect::<Vec<_>>())
+    allowance(text, &syscalls::GRANTABLE)
 }
 
 /// `available` has the names that the runtime supports.

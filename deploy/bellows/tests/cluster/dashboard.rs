@@ -183,7 +183,7 @@ fn changes_from_another_machine_need_tls_a_session_and_its_form() {
 }
 
 fn authority_file(credential: &str) -> tempfile::NamedTempFile {
-    let credential = bellows_controller::Credential::load(credential.as_ref()).expect("a credential");
+    let credential = bellows_client::Credential::load(credential.as_ref()).expect("a credential");
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     std::fs::write(file.path(), credential.authority_pem).expect("writable");
     file

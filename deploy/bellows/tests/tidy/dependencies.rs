@@ -1,5 +1,6 @@
 //! Which crate may depend on which. Dev-dependencies count too.
 
+use cargo_metadata::camino::Utf8Path;
 use cargo_metadata::{Dependency, DependencyKind, Package};
 
 /// Crates without I/O, clocks and randomness.
@@ -11,7 +12,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("bellows-types", &["bellows-proto"]),
     ("bellows-proto", &[]),
     ("bellows-client", &[]),
-    ("bellows-appfile", &["bellows-proto", "bellows-runtime"]),
+    ("bellows-linux", &[]),
+    ("bellows-appfile", &["bellows-proto"]),
     ("bellows-views", &["bellows-proto", "bellows-appfile"]),
     ("bellows-http", &["bellows-proto", "bellows-appfile", "bellows-client", "bellows-views"]),
     ("bellows-core", &[]),
@@ -54,18 +56,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("bellows-sim", &["bellows-core", "bellows-member", "bellows-agent-core"]),
     ("bellows-replay", &["bellows-sim"]),
     ("bellows-local", &[]),
-    (
-        "bellows-cli",
-        &[
-            "bellows-views",
-            "bellows-proto",
-            "bellows-appfile",
-            "bellows-client",
-            "bellows-controller",
-            "bellows-image",
-            "bellows-runtime",
-        ],
-    ),
+    ("bellows-cli", &["bellows-views", "bellows-proto", "bellows-appfile", "bellows-client"]),
     (
         "bellows-bench",
         &[
@@ -110,7 +101,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
 ];
 
-const EVERYWHERE: [&str; 2] = ["bellows-types", "bellows-testkit"];
+const EVERYWHERE: [&str; 3] = ["bellows-types", "bellows-linux", "bellows-testkit"];
+
+/// The top folders, from the bottom up. No crate uses one in a later folder.
+const STACK: [&str; 6] = ["proto", "runtime", "agent", "controller", "simulations", "deploy"];
 
 /// Other crates that pure crates may use outside tests. The raft crate draws its election timeouts from the thread's random source;
 /// `bellows-member` overrides each draw.
@@ -159,6 +153,14 @@ fn crate_violations(package: &Crate, workspace: &[&str]) -> Vec<String> {
         found.extend(foreign.map(|(name, _)| format!("{} is pure and must not depend on {name}", package.name)));
     }
     found
+}
+
+/// Returns the dependencies of a crate that point up the [`STACK`].
+pub fn upward(package: &Package, root: &Utf8Path) -> Vec<String> {
+    let height = |path: &Utf8Path| STACK.iter().position(|folder| path.starts_with(root.join(folder)));
+    let own = height(&package.manifest_path).expect("every crate is in a top folder");
+    let higher = package.dependencies.iter().filter(|used| used.path.as_deref().and_then(height) > Some(own));
+    higher.map(|used| format!("{} uses {}", package.name, used.name)).collect()
 }
 
 #[cfg(test)]

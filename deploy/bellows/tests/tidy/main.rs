@@ -54,6 +54,13 @@ fn crates_have_only_allowed_dependencies() {
 }
 
 #[test]
+fn the_top_folders_form_a_stack() {
+    let Metadata { packages, workspace_root, .. } = metadata();
+    let upward: Vec<_> = packages.iter().flat_map(|package| dependencies::upward(package, &workspace_root)).collect();
+    check("dependencies on a higher top folder (the order is in dependencies.rs)", &upward);
+}
+
+#[test]
 fn pure_crates_use_no_clocks_randomness_or_io() {
     let metadata = metadata();
     let pure = metadata.packages.iter().filter(|package| dependencies::PURE.contains(&package.name.as_str()));
@@ -114,7 +121,7 @@ fn no_test_passes_or_vanishes_without_running() {
             violations.extend(files.iter().flat_map(of_file));
         }
     }
-    check("tests that do not run: see simulations/testkit", &violations);
+    check("tests that do not run: see runtime/testkit", &violations);
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use std::error::Error;
 use std::path::Path;
 
+use bellows_client::Credential;
 use bellows_client::{cause, certificate_end_unix_ms, is_certificate_error};
-use bellows_controller::Credential;
 use rustls::{AlertDescription, CertificateError};
 use tonic::Status;
 

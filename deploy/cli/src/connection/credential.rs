@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use bellows_controller::{Credential, CredentialError};
+use bellows_client::{Credential, CredentialError};
 use bellows_types::error_chain;
 
 use super::contexts;

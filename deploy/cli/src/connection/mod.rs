@@ -11,11 +11,11 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bellows_appfile::units;
+use bellows_client::Credential;
 use bellows_client::{
     DialError, MEMBERS_HEADER, cause, connect_any, endpoint, is_certificate_error, is_unanswered, leader_address,
     mutual_tls, with_scheme,
 };
-use bellows_controller::Credential;
 use bellows_proto::access::access_client::AccessClient;
 use bellows_proto::operator::operator_client::OperatorClient;
 use tonic::metadata::MetadataMap;

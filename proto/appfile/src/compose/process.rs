@@ -1,6 +1,6 @@
 //! The command line, variables, labels and privileges of a service.
 
-use bellows_runtime::names;
+use bellows_linux::capabilities;
 use serde_json::{Value, json};
 
 use super::draft::AppDraft;
@@ -131,9 +131,9 @@ fn add_capabilities(draft: &mut AppDraft<'_>) {
     let mut added = Vec::new();
     draft.each("cap_add", |draft, item| {
         let name = name_of(item)?;
-        if names::grantable_capability(&name).is_some() {
+        if capabilities::grantable_number(&name).is_some() {
             draft.app.push("security.add_capabilities", item.holding(&*name));
-        } else if names::capability(&name).is_none() {
+        } else if capabilities::default_number(&name).is_none() {
             let name = item.text()?;
             return item.refuse(format!(
                 "replicas cannot have the capability {name}; remove it, or run this service outside the cluster"
@@ -144,11 +144,11 @@ fn add_capabilities(draft: &mut AppDraft<'_>) {
     });
     draft.each("cap_drop", |draft, item| {
         let name = name_of(item)?;
-        if name != "all" && names::capability(&name).is_none() {
+        if name != "all" && capabilities::default_number(&name).is_none() {
             draft.findings.note(item, "has no effect: replicas do not have such a capability");
         }
-        for dropped in
-            names::capabilities().filter(|one| (name == "all" || name == *one) && !added.iter().any(|kept| kept == one))
+        for dropped in capabilities::defaults()
+            .filter(|one| (name == "all" || name == *one) && !added.iter().any(|kept| kept == one))
         {
             draft.app.push("security.drop_capabilities", item.holding(dropped));
         }

@@ -6,19 +6,19 @@
 //! - Unknown numbers above the newest known one return ENOSYS instead of EPERM, so that newer libraries fall back to older system calls.
 //! - clone with the flag 0x80 is refused. It is no valid signal number there, but means a new time namespace in clone3.
 //! - System calls that Docker adds for capabilities beyond its default set (mount, bpf, setns, ...) are missing, because no container has these
-//!   capabilities. An administrator can allow those in [`GRANTABLE`].
+//!   capabilities. An administrator can allow those in [`syscalls::GRANTABLE`].
 //!
 //! As in Docker: clone3 returns ENOSYS, because a filter cannot read flags behind a pointer. User namespaces, io_uring, userfaultfd, keyrings, AF_ALG
 //! and AF_VSOCK are refused. `chroot` is allowed.
 
 mod compile;
-mod list;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use bellows_linux::syscalls;
 use compile::compile;
 
 use super::syscalls::SyscallTable;
@@ -61,8 +61,6 @@ enum SyscallRule {
 pub const NATIVE_ARCH: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
 pub const NATIVE_ARCH: u32 = 0xc000_00b7;
-/// Allowed with some arguments only.
-const CONDITIONAL: &str = "clone socket personality";
 /// All CLONE_NEW* flags.
 const NAMESPACE_FLAGS: u32 = 0x7e02_0080;
 /// Kernel crypto API.
@@ -72,39 +70,6 @@ const AF_VSOCK: u32 = 40;
 /// Above the last number of Linux 6.18.
 const UNKNOWN_FROM: u32 = 480;
 const X32_FROM: u32 = 0x4000_0000;
-
-/// System calls that an administrator can allow beyond the default. Excluded for good: those that mount, load modules or programs into the kernel, boot
-/// another kernel, open files by handle or create namespaces.
-pub const GRANTABLE: [(&str, libc::c_long); 15] = [
-    ("add_key", libc::SYS_add_key),
-    ("fanotify_init", libc::SYS_fanotify_init),
-    ("get_mempolicy", libc::SYS_get_mempolicy),
-    ("io_uring_enter", libc::SYS_io_uring_enter),
-    ("io_uring_register", libc::SYS_io_uring_register),
-    ("io_uring_setup", libc::SYS_io_uring_setup),
-    ("kcmp", libc::SYS_kcmp),
-    ("keyctl", libc::SYS_keyctl),
-    ("mbind", libc::SYS_mbind),
-    ("migrate_pages", libc::SYS_migrate_pages),
-    ("move_pages", libc::SYS_move_pages),
-    ("perf_event_open", libc::SYS_perf_event_open),
-    ("request_key", libc::SYS_request_key),
-    ("set_mempolicy", libc::SYS_set_mempolicy),
-    ("userfaultfd", libc::SYS_userfaultfd),
-];
-
-/// System calls that cannot be denied. Without them the init process would never exit, or loop, and its launcher would wait for it.
-pub const REQUIRED: [(&str, libc::c_long); 9] = [
-    ("dup3", libc::SYS_dup3),
-    ("execveat", libc::SYS_execveat),
-    ("exit", libc::SYS_exit),
-    ("exit_group", libc::SYS_exit_group),
-    ("fcntl", libc::SYS_fcntl),
-    ("ppoll", libc::SYS_ppoll),
-    ("pwrite64", libc::SYS_pwrite64),
-    ("signalfd4", libc::SYS_signalfd4),
-    ("wait4", libc::SYS_wait4),
-];
 
 /// Returns the default filter without the `denied` and with the `added` system calls.
 pub fn filter(denied: &[u32], added: &[u32]) -> Vec<Instruction> {
@@ -121,8 +86,7 @@ pub fn allowed() -> impl Iterator<Item = (&'static str, u32)> {
 }
 
 fn allowed_in(table: &SyscallTable) -> Vec<(&'static str, u32)> {
-    let names = [list::COMMON, list::X86_64_ONLY, CONDITIONAL].into_iter().flat_map(str::split_whitespace);
-    names.filter_map(|name| Some((name, table.number(name)?))).collect()
+    syscalls::allowed().filter_map(|name| Some((name, table.number(name)?))).collect()
 }
 
 fn default_rules() -> BTreeMap<u32, SyscallRule> {

@@ -129,13 +129,13 @@ fn names_match_dockers_profile() {
 #[test]
 fn both_architectures_allow_the_same_calls() {
     let [x86_64, aarch64] = [SyscallTable::x86_64(), SyscallTable::aarch64()];
-    for name in [list::COMMON, CONDITIONAL].into_iter().flat_map(str::split_whitespace) {
+    for name in [syscalls::COMMON, syscalls::CONDITIONAL].into_iter().flat_map(str::split_whitespace) {
         assert!(x86_64.number(name).is_some() && aarch64.number(name).is_some(), "{name}");
     }
-    for name in list::X86_64_ONLY.split_whitespace() {
+    for name in syscalls::X86_64_ONLY.split_whitespace() {
         assert!(x86_64.number(name).is_some() && aarch64.number(name).is_none(), "{name}");
     }
-    for (name, _) in GRANTABLE.iter().chain(&REQUIRED) {
+    for name in syscalls::GRANTABLE.iter().chain(&syscalls::REQUIRED) {
         assert!(x86_64.number(name).is_some() && aarch64.number(name).is_some(), "{name}");
     }
     // From 424 on, all architectures share their numbers.

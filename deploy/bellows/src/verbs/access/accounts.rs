@@ -1,6 +1,6 @@
 //! `bellows user`, `api-token` and `whoami`.
 
-use bellows_controller::Credential;
+use bellows_client::Credential;
 use bellows_proto::access::{
     CreateAccountRequest, CreateAccountResponse, ListAccountsRequest, RemoveAccountRequest, WhoAmIRequest,
 };

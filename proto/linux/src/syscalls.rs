@@ -1,6 +1,5 @@
-//! Docker's default allow-list (moby/profiles, seccomp/default.json) without system calls that need an extra capability or have a condition.
-//!
-//! The numbers come from [`crate::kernel::syscalls`]. The libc crate lacks several of them, and more on aarch64 than on x86-64.
+//! Names of system calls. The default filter is Docker's allow-list (moby/profiles, seccomp/default.json) without the
+//! calls that need an extra capability.
 
 /// System calls that x86-64 and aarch64 both have.
 pub const COMMON: &str = "
@@ -40,3 +39,39 @@ pub const X86_64_ONLY: &str = "
     futimesat get_thread_area getdents getpgrp inotify_init lchown link lstat mkdir mknod modify_ldt open pause pipe
     poll readlink rename rmdir select set_thread_area signalfd stat symlink time unlink uretprobe utime utimes vfork
 ";
+
+/// Allowed with some arguments only.
+pub const CONDITIONAL: &str = "clone socket personality";
+
+/// System calls that an administrator can allow beyond the default. Excluded for good: those that mount, load modules or programs into the kernel, boot
+/// another kernel, open files by handle or create namespaces.
+pub const GRANTABLE: [&str; 15] = [
+    "add_key",
+    "fanotify_init",
+    "get_mempolicy",
+    "io_uring_enter",
+    "io_uring_register",
+    "io_uring_setup",
+    "kcmp",
+    "keyctl",
+    "mbind",
+    "migrate_pages",
+    "move_pages",
+    "perf_event_open",
+    "request_key",
+    "set_mempolicy",
+    "userfaultfd",
+];
+
+/// System calls that cannot be denied. Without them the init process would never exit, or loop, and its launcher would wait for it.
+pub const REQUIRED: [&str; 9] =
+    ["dup3", "execveat", "exit", "exit_group", "fcntl", "ppoll", "pwrite64", "signalfd4", "wait4"];
+
+/// Returns the calls that the default filter allows on any architecture.
+pub fn allowed() -> impl Iterator<Item = &'static str> {
+    [COMMON, X86_64_ONLY, CONDITIONAL].into_iter().flat_map(str::split_whitespace)
+}
+
+pub fn deniable() -> impl Iterator<Item = &'static str> {
+    allowed().filter(|name| !REQUIRED.contains(name))
+}

@@ -6,8 +6,6 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use bellows_image::files::replace_file;
-
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Credential {
     /// URL: `https://host:port`.
@@ -53,11 +51,5 @@ impl Credential {
     pub fn load(path: &Path) -> Result<Self, CredentialError> {
         let bytes = fs::read(path).map_err(|source| CredentialError::Read { path: path.to_owned(), source })?;
         serde_json::from_slice(&bytes).map_err(|source| CredentialError::Parse { path: path.to_owned(), source })
-    }
-
-    /// Writes a file that only its owner can read.
-    pub(crate) fn save(&self, path: &Path) -> io::Result<()> {
-        let bytes = serde_json::to_vec_pretty(self).expect("strings can be serialized");
-        replace_file(path, &bytes, 0o600)
     }
 }

@@ -9,6 +9,7 @@ mod cluster_processes;
 mod control;
 mod controller_group;
 mod crun;
+pub mod demo_image;
 mod dev_cluster;
 mod elastic;
 mod endurance;

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use bellows_cli::execution;
 use bellows_cli::failure::Failure;
 use bellows_runtime::handle::Ipv4Subnet;
 use bellows_runtime::{RuntimeConfig, bench};
@@ -57,7 +56,7 @@ pub fn tiny_image(folder: &Path) -> Result<PathBuf, Failure> {
 pub fn config(folder: &Path, range: &str) -> RuntimeConfig {
     let subnet: Ipv4Subnet = range.parse().expect("the subnet is valid");
     let cgroup = format!("bellows-bench-{}", std::process::id());
-    RuntimeConfig::new(folder.join("runtime"), cgroup, subnet, execution::launcher())
+    RuntimeConfig::new(folder.join("runtime"), cgroup, subnet, LauncherCommand::of_this_executable())
 }
 
 /// Finds a program in PATH and in the system folders that are not in an ordinary user's PATH.

@@ -9,6 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use bellows_runtime::handle::LauncherCommand;
 use bellows_cli::failure::Failure;
 use bellows_local::cgroup;
 use bellows_local::processes::{Pid as Number, ProcessSelector};
@@ -183,7 +184,7 @@ impl ClusterProcesses {
     fn end_replicas(&self, number: u8) -> Result<(), bellows_runtime::handle::Error> {
         let state = self.state.path().join(node(number)).join("runtime");
         let subnet = subnet(number).parse().expect("the subnet is valid");
-        let mut config = RuntimeConfig::new(state, self.cgroup(number), subnet, bellows_cli::execution::launcher());
+        let mut config = RuntimeConfig::new(state, self.cgroup(number), subnet, LauncherCommand::of_this_executable());
         config.uid_base = uid_base(number);
         let memory_bytes = self.options.memory_mib << 20;
         config.capacity = Some(Capacity { cpu_milli: self.options.cpu_milli, memory_bytes });

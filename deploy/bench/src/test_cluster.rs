@@ -7,12 +7,13 @@ use bellows_cli::connection::{self, Connection};
 use bellows_cli::failure::Failure;
 use bellows_cli::globals::Globals;
 use bellows_cli::log_stream::LogStream;
-use bellows_cli::{demo_image, requests};
+use bellows_cli::requests;
 use bellows_image::Store;
 use bellows_image::build::{BuildConfig, Content, FileSpec};
 use bellows_proto::operator as wire;
 use bellows_proto::types::{AppSpec, ReplicaId};
 
+use super::demo_image;
 use super::cluster_processes::{ClusterOptions, ClusterProcesses};
 use super::environment;
 
