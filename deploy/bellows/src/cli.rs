@@ -31,7 +31,7 @@ const GROUPS: &[help::CommandGroup] = &[
     ("Maintain nodes", &["cordon", "drain", "uncordon", "node", "rebalance", "pool"]),
     ("Maintain controllers and recover", &["member", "backup", "restore", "orphan"]),
     ("Control access", &["context", "whoami", "user", "api-token", "quota", "audit"]),
-    ("Test and measure", &["local", "sim", "bench"]),
+    ("Test and measure", &["demo-burst", "local", "sim", "bench"]),
     ("Use with other tools", &["completions", "man", "oci"]),
 ];
 
@@ -68,6 +68,7 @@ pub struct Cli {
 #[derive(Subcommand, Debug)]
 enum Command {
     Dev(dev::DevArgs),
+    DemoBurst(verbs::demo_burst::DemoBurstArgs),
     Controller(verbs::controller::ControllerArgs),
     Agent(Box<verbs::agent::AgentArgs>),
     Apply(verbs::apply::ApplyArgs),
@@ -293,6 +294,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
     use execution::{client, server};
     match command {
         Command::Dev(arguments) => dev::run(arguments, globals),
+        Command::DemoBurst(arguments) => client(verbs::demo_burst::run(arguments, globals)),
         Command::Controller(arguments) => server(verbs::controller::run(arguments, globals)),
         Command::Agent(arguments) => server(verbs::agent::run(*arguments, globals)),
         Command::Apply(arguments) => client(verbs::apply::run(arguments, globals)),

@@ -9,11 +9,11 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use bellows_runtime::handle::LauncherCommand;
 use bellows_cli::failure::Failure;
 use bellows_local::cgroup;
 use bellows_local::processes::{Pid as Number, ProcessSelector};
 use bellows_runtime::handle::Capacity;
+use bellows_runtime::handle::LauncherCommand;
 use bellows_runtime::{Runtime, RuntimeConfig};
 use bellows_types::error_chain;
 use nix::sys::signal::{Signal, kill};

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bellows_cli::failure::Failure;
 use bellows_runtime::handle::Ipv4Subnet;
+use bellows_runtime::handle::LauncherCommand;
 use bellows_runtime::{RuntimeConfig, bench};
 use nix::net::if_::if_nameindex;
 use tempfile::TempDir;

@@ -34,6 +34,8 @@ mod thaw;
 mod traffic;
 mod vm;
 
+pub use traffic::http_client::HttpClient;
+
 use std::time::Duration;
 
 use bellows_cli::failure::Failure;

@@ -13,8 +13,8 @@ use bellows_image::build::{BuildConfig, Content, FileSpec};
 use bellows_proto::operator as wire;
 use bellows_proto::types::{AppSpec, ReplicaId};
 
-use super::demo_image;
 use super::cluster_processes::{ClusterOptions, ClusterProcesses};
+use super::demo_image;
 use super::environment;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

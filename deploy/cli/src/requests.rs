@@ -98,13 +98,6 @@ pub async fn until_settled(
     Err(Failure::failed("the controller stopped before the app had settled"))
 }
 
-pub async fn ready_addresses(connection: &mut Connection, tenant: &str, app: &str) -> Result<Vec<String>, Failure> {
-    let request =
-        wire::ListReplicasRequest { tenant: tenant.to_owned(), app: app.to_owned(), ended: false, only_tenant: false };
-    let replicas = connection.call(async |client| client.list_replicas(request.clone()).await).await?.replicas;
-    Ok(replicas.into_iter().filter(|replica| replica.ready).map(|replica| replica.address).collect())
-}
-
 pub async fn member_token(
     connection: &mut Connection,
     request: bellows_proto::operator::CreateMemberTokenRequest,

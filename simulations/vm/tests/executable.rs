@@ -68,14 +68,14 @@ const EXPECTED: [&str; 9] = [
 
 /// Has one node, because three of an unoptimised build overload an emulated CPU.
 ///
-/// Expects at least six replicas with two processes each; the demo may have scaled up. `/var/lib` is on the disk in
+/// Expects six replicas with two processes each. `/var/lib` is on the disk in
 /// memory, because images need a file system that supports id-mapped mounts. After SIGTERM nothing may be left.
 const CLUSTER: &str = "
 mkdir -p /tmp/lib && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN
 bellows agent --check
 bellows dev --demo --nodes 1 > /tmp/log 2>&1 &
 until bellows replicas demo > /dev/null 2>&1; do kill -0 $! || break; usleep 200000; done
-printf 'name: fixed\\nimage: demo\\nreplicas: 5\\nresources: {cpu: 100m, memory: 64Mi}\\n' > /tmp/fixed.yaml
+printf 'name: fixed\\nimage: demo\\nreplicas: 6\\nresources: {cpu: 100m, memory: 64Mi}\\n' > /tmp/fixed.yaml
 bellows apply -f /tmp/fixed.yaml --wait && bellows replicas fixed
 find /sys/fs/cgroup -path '*bellows-*/s*/cgroup.procs' -exec cat {} + | awk 'END { if (NR >= 12) print \"all are in groups\" }'
 bellows scale fixed 1 --wait && echo scaled

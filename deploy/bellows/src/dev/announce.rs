@@ -22,7 +22,7 @@ pub struct DevReady {
     /// Where each node accepts requests to apps with `routes`.
     pub ingress: Vec<String>,
     pub nodes: Vec<String>,
-    /// URL of a replica of the demo app.
+    /// URL of the demo app.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub demo: Option<String>,
     pub commands: Vec<SuggestedCommand>,
@@ -59,7 +59,7 @@ fn shell_word(text: &str) -> String {
     }
 }
 
-pub fn commands(demo: Option<&str>, programs: &Programs) -> Vec<SuggestedCommand> {
+pub fn commands(demo: Option<SocketAddr>, programs: &Programs) -> Vec<SuggestedCommand> {
     let command = |command: &str, does: &str| SuggestedCommand {
         command: match command.strip_prefix("bellows ") {
             Some(arguments) => format!("{} {arguments}", programs.bellows),
@@ -70,12 +70,12 @@ pub fn commands(demo: Option<&str>, programs: &Programs) -> Vec<SuggestedCommand
     let get = if programs.has_curl { "curl" } else { "bellows demo-app --get" };
     match demo {
         Some(address) => vec![
+            command(&format!("{get} http://{address}/"), "the request starts a replica, which answers it"),
             command(
-                &format!("{get} '{address}/burn?seconds=60'"),
-                "burn CPU for a minute: the app scales from 1 replica to 5, and back afterwards",
+                &format!("bellows demo-burst {address}"),
+                "send requests for 20 s, and watch the app grow and return to zero",
             ),
             command("bellows explain demo", "why the app has this many replicas"),
-            command("bellows events -f", "follow all decisions with their reasons"),
         ],
         None => vec![
             command("bellows nodes", "list the nodes and their load"),
@@ -91,14 +91,14 @@ pub fn print(ready: &DevReady, globals: &Globals, export: bool) -> Result<(), Fa
 
 fn text(ready: &DevReady, export: bool) -> String {
     let mut text = format!(
-        "The cluster is ready: {} nodes on this machine. Ctrl-C stops everything.\n\n  dashboard  {}\n  apps       {} (with `routes`)\n  state      {}\n",
+        "The cluster is ready: {} nodes on this machine. Ctrl-C stops everything.\n\n  dashboard  {}\n  apps       {} (open while an app has `routes`)\n  state      {}\n",
         ready.nodes.len(),
         ready.dashboard,
         ready.ingress.first().map_or("", String::as_str),
         ready.state.display(),
     );
     if let Some(demo) = &ready.demo {
-        text.push_str(&format!("  demo       {demo}\n"));
+        text.push_str(&format!("  demo       {demo} (no replica runs until a request arrives)\n"));
     }
     text.push_str("\nTry in another terminal, as root (`sudo -i`):\n\n");
     if export {
@@ -114,11 +114,15 @@ fn text(ready: &DevReady, export: bool) -> String {
 mod tests {
     use super::*;
 
+    fn demo() -> Option<SocketAddr> {
+        Some(([127, 0, 0, 1], 8080).into())
+    }
+
     fn installed() -> Programs {
         Programs { bellows: "bellows".to_owned(), has_curl: true }
     }
 
-    fn ready(demo: Option<&str>) -> DevReady {
+    fn ready(demo: Option<SocketAddr>) -> DevReady {
         DevReady {
             ready: true,
             pid: 7,
@@ -128,18 +132,19 @@ mod tests {
             dashboard: "http://127.0.0.1:7480/".to_owned(),
             ingress: vec!["http://127.0.0.1:8080".to_owned()],
             nodes: vec!["node-1".to_owned()],
-            demo: demo.map(str::to_owned),
+            demo: demo.map(|address| format!("http://{address}")),
             commands: commands(demo, &installed()),
         }
     }
 
     #[test]
     fn the_text_has_folder_dashboard_and_commands() {
-        let message = text(&ready(Some("http://10.97.16.1:8080")), true);
+        let message = text(&ready(demo()), true);
         for part in [
             "/state",
             "http://127.0.0.1:7480/",
-            "curl 'http://10.97.16.1:8080/burn?seconds=60'",
+            "curl http://127.0.0.1:8080/",
+            "bellows demo-burst 127.0.0.1:8080",
             "export BELLOWS_CREDENTIAL=",
         ] {
             assert!(message.contains(part), "{part} is missing: {message}");
@@ -149,26 +154,26 @@ mod tests {
 
     #[test]
     fn both_variants_have_three_commands() {
-        assert_eq!((commands(None, &installed()).len(), commands(Some("http://a"), &installed()).len()), (3, 3));
+        assert_eq!((commands(None, &installed()).len(), commands(demo(), &installed()).len()), (3, 3));
     }
 
     #[test]
     fn commands_use_only_programs_that_a_shell_finds() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let bin = folder.path().canonicalize().expect("it exists");
-        let first_two = |executable: &Path| {
-            let commands = commands(Some("http://a"), &Programs::find(executable, bin.as_os_str()));
-            [commands[0].command.clone(), commands[1].command.clone()]
+        let first_and_last = |executable: &Path| {
+            let commands = commands(demo(), &Programs::find(executable, bin.as_os_str()));
+            [commands[0].command.clone(), commands[2].command.clone()]
         };
         let built = Path::new("/src/bellows");
         assert_eq!(
-            first_two(built),
-            ["/src/bellows demo-app --get 'http://a/burn?seconds=60'", "/src/bellows explain demo"]
+            first_and_last(built),
+            ["/src/bellows demo-app --get http://127.0.0.1:8080/", "/src/bellows explain demo"]
         );
         for name in ["bellows", "curl"] {
             std::fs::write(bin.join(name), "").expect("a file");
         }
-        assert_eq!(first_two(&bin.join("bellows")), ["curl 'http://a/burn?seconds=60'", "bellows explain demo"]);
-        assert_eq!(first_two(Path::new("/Jo's src/bellows"))[1], r"'/Jo'\''s src/bellows' explain demo");
+        assert_eq!(first_and_last(&bin.join("bellows")), ["curl http://127.0.0.1:8080/", "bellows explain demo"]);
+        assert_eq!(first_and_last(Path::new("/Jo's src/bellows"))[1], r"'/Jo'\''s src/bellows' explain demo");
     }
 }

@@ -9,6 +9,7 @@ use bellows_cli::requests;
 use bellows_controller::{Controller, ControllerConfig};
 use bellows_image::Store;
 use bellows_proto::operator::CreateTokenRequest;
+use bellows_proto::types::AppSpec;
 use bellows_types::error_chain;
 use bellows_types::ports::INGRESS_PORT;
 
@@ -60,7 +61,10 @@ impl DevCluster {
         let names: Vec<_> = config.nodes.iter().map(|node| node.name.clone()).collect();
         requests::nodes_up(&mut connection, &names).await?;
         requests::remove_other_nodes(&mut connection, &names).await?;
-        let demo = if config.demo { Some(start_demo(&mut connection, config, &globals.tenant).await?) } else { None };
+        let demo = config.demo.then(|| SocketAddr::from((ingresses[0], INGRESS_PORT)));
+        if let Some(ingress) = demo {
+            apply_demo(&mut connection, config, demo::app(&globals.tenant, ingress.ip())?).await?;
+        }
         let programs = Programs::find(&config.program, &std::env::var_os("PATH").unwrap_or_default());
         Ok(DevReady {
             ready: true,
@@ -71,8 +75,8 @@ impl DevCluster {
             dashboard: format!("http://{page}/"),
             ingress: ingresses.iter().map(|address| format!("http://{address}:{INGRESS_PORT}")).collect(),
             nodes: names,
-            commands: announce::commands(demo.as_deref(), &programs),
-            demo,
+            commands: announce::commands(demo, &programs),
+            demo: demo.map(|ingress| format!("http://{ingress}")),
         })
     }
 
@@ -193,18 +197,13 @@ async fn remove_other_nodes(config: &DevConfig) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Builds the image, applies the app, and returns the URL of its first replica.
-async fn start_demo(connection: &mut Connection, config: &DevConfig, tenant: &str) -> Result<String, Failure> {
+/// Builds the image and applies the app.
+async fn apply_demo(connection: &mut Connection, config: &DevConfig, app: AppSpec) -> Result<(), Failure> {
     let (store, program) = (config.folders.store(), config.program.clone());
     let build = move || Store::open(store).and_then(|store| demo_image::build_image(&store, &program));
     let digest = blocking(move || build().map_err(|error| Failure::from_error(&error))).await?;
     requests::register_image(connection, demo_image::NAME, &digest.to_string()).await?;
-    requests::apply_and_wait(connection, demo::app(tenant)?).await?;
-    let addresses = requests::ready_addresses(connection, tenant, demo_image::NAME).await?;
-    let first = addresses
-        .first()
-        .ok_or_else(|| Failure::failed("the demo app has no ready replica; `bellows explain demo` shows why"))?;
-    Ok(format!("http://{first}:{}", demo_image::PORT))
+    requests::apply_and_wait(connection, app).await
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Failure> + Send + 'static) -> Result<T, Failure> {

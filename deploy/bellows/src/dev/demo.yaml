@@ -2,6 +2,7 @@
 name: demo
 image: demo
 ports: [{name: http, port: 8080, protocol: http}]
-resources: {cpu: 200m, memory: 64Mi, processes: 64, scratch: 16Mi, log: 1Mi}
-# One replica that burns all of its CPU (100%) needs 100 / 20 = 5 replicas: a single `/burn` request scales the app to its maximum.
-policy: {min: 1, max: 5, idle_grace: 10s, cpu: {target: 20%}}
+# NODE_ADDRESS stands for the first node's. The route without a host stays free for the user's own app.
+routes: [{host: NODE_ADDRESS}, {host: localhost}]
+resources: {memory: 64Mi, processes: 64, scratch: 16Mi, log: 1Mi}
+policy: {min: 0, max: 10, idle_grace: 5s, concurrency: {target: 4}}

@@ -10,6 +10,7 @@ pub mod context;
 pub mod controller;
 pub mod cp;
 pub mod dashboard;
+pub mod demo_burst;
 pub mod doctor;
 pub mod events;
 pub mod exec;

@@ -5,7 +5,7 @@ mod background_load;
 mod cold_start;
 mod cost;
 mod cycles;
-mod http_client;
+pub mod http_client;
 mod internal;
 mod load_generator;
 mod proxies;
