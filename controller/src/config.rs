@@ -1,11 +1,12 @@
 //! Configuration of a controller.
 
+use bellows_types::feature_level;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub use bellows_core::Rules;
-pub use bellows_core::model::group::FEATURE_LEVEL;
 pub use bellows_core::model::permitted::{PermittedOption, PermittedOptions};
 
 /// 365 days.
@@ -64,7 +65,7 @@ impl ControllerConfig {
             permitted: PermittedOptions::default(),
             join: Vec::new(),
             token: None,
-            feature_level: FEATURE_LEVEL,
+            feature_level: feature_level::LATEST,
             range: None,
             seed: rand::random(),
             rules: Rules::default(),

@@ -49,7 +49,7 @@ mod web;
 pub mod storage;
 
 pub use auth::AuthorityError;
-pub use config::{ControllerConfig, DEFAULT_CERTIFICATE_LIFE, FEATURE_LEVEL, PermittedOption, PermittedOptions, Rules};
+pub use config::{ControllerConfig, DEFAULT_CERTIFICATE_LIFE, PermittedOption, PermittedOptions, Rules};
 pub use controller::Controller;
 pub use convert::settings_to_wire;
 pub use driver::ControllerError;

@@ -14,6 +14,7 @@ use crate::state::replica::{Replica, ReplicaSlot};
 use crate::task::{Task, TaskId};
 use bellows_types::Resources;
 use bellows_types::app::{Autoscaling, Scale};
+use bellows_types::feature_level;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
@@ -262,6 +263,8 @@ impl<'a> ClusterView<'a> {
 
     /// Returns whether nothing may get an id, because the skip after a restore is not committed yet.
     pub fn waits_for_id_skip(&self) -> bool {
-        self.model.has_ids_to_skip() && self.feature_level() >= 3 && self.rules.distrust_restored_ids
+        self.model.has_ids_to_skip()
+            && self.feature_level() >= feature_level::OPERATIONS
+            && self.rules.distrust_restored_ids
     }
 }

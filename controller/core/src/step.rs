@@ -7,6 +7,7 @@
 //!    v the model only           v the model, the cluster state, orders
 //! ```
 
+use bellows_types::feature_level;
 use serde::{Deserialize, Serialize};
 
 use crate::admission::{AdmissionContext, AdmittedAction, AdmittedRequest, admit};
@@ -22,7 +23,6 @@ use crate::limits::{Limits, incarnation_step};
 use crate::model::Model;
 use crate::model::apply::apply;
 use crate::model::command::{Change, Command, Outcome, Refusal};
-use crate::model::group::FEATURE_LEVEL;
 use crate::model::permitted::PermittedOptions;
 use crate::model::volumes::VolumeRecord;
 use crate::operations;
@@ -69,7 +69,7 @@ impl Default for Config {
             seed: 0,
             leadership_id: 0,
             restored: false,
-            feature_level: FEATURE_LEVEL,
+            feature_level: feature_level::LATEST,
             permitted: PermittedOptions::default(),
             pools: Vec::new(),
             own_ports: Vec::new(),
@@ -209,7 +209,7 @@ impl Core {
                 0 => ctx.propose(Change::FoundCluster {
                     cluster,
                     incarnation: 1,
-                    rebalances: ctx.state.offered_feature_level >= 7,
+                    rebalances: ctx.state.offered_feature_level >= feature_level::ELASTICITY,
                 }),
                 copied if restored => {
                     let incarnation = copied + incarnation_step(ctx.state.leadership_id);

@@ -147,7 +147,7 @@ impl<'a> ClusterView<'a> {
         // Servers that joined after the backup become known only when they connect.
         let first_seconds = self.model.restored_at..self.model.restored_at + self.limits.unknown_grace;
         let is_early = self.is_from_backup(record) && first_seconds.contains(&self.now);
-        // Below feature level 3 the log cannot record which nodes have reported.
+        // Below feature level `OPERATIONS` the log cannot record which nodes have reported.
         let is_unrecorded = self.model.has_ids_to_skip() && self.may_miss_replicas();
         self.awaited_holder(key, record).or_else(|| {
             (is_early || is_unrecorded)

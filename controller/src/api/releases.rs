@@ -98,7 +98,7 @@ impl Services {
                 for spec in images.into_values() {
                     self.images.require_known(spec).await?;
                 }
-                if changed().any(AppSpec::needs_feature_level_2) {
+                if changed().any(AppSpec::needs_mounts_level) {
                     self.group.lock_out_first_release().await?;
                 }
                 self.request(by, key, request).await?
@@ -132,7 +132,7 @@ impl Services {
             let state = admitted_state(known, app);
             match known.and_then(|known| committed.get(&known.id)) {
                 Some(generation) => Ok(AppChanged { generation: generation.0, changed: true, ..state }),
-                // Below feature level 3 each app is an entry of its own, and only the last one is answered.
+                // Below feature level `OPERATIONS` each app is an entry of its own, and only the last one is answered.
                 None if app.changed && known.is_none_or(|known| !known.current.spec.runs_same(&app.spec)) => {
                     let name = &app.spec.name;
                     Err(Status::aborted(format!(

@@ -36,7 +36,7 @@ const FORMAT: u32 = 9;
 /// The defaults of level 4 do not count: an earlier release applies its own.
 fn format(model: &Model) -> u32 {
     let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
-    if specs().any(|spec| spec.field_of_feature_level_10().is_some()) {
+    if specs().any(|spec| spec.field_of_observability_level().is_some()) {
         return FORMAT;
     }
     if model.access.version > 0 {
@@ -45,16 +45,16 @@ fn format(model: &Model) -> u32 {
     if model.apps.values().any(|app| app.runs != Default::default())
         || model.keys.iter().any(|reply| matches!(reply.change, Change::Run(_)))
         || model.has_volume_of_several_apps()
-        || specs().any(|spec| spec.field_of_feature_level_8().is_some())
+        || specs().any(|spec| spec.field_of_projects_level().is_some())
     {
         return 7;
     }
     let has_override = model.apps.values().any(|app| app.scale_override.is_some());
-    let has_new_replies = model.keys.iter().any(|reply| reply.change.needs_feature_level_7());
+    let has_new_replies = model.keys.iter().any(|reply| reply.change.needs_elasticity_level());
     if has_override
         || has_new_replies
         || model.pools != Default::default()
-        || specs().any(|spec| spec.field_of_feature_level_7().is_some())
+        || specs().any(|spec| spec.field_of_elasticity_level().is_some())
     {
         return 6;
     }
@@ -64,12 +64,12 @@ fn format(model: &Model) -> u32 {
     if model.acme != Default::default() || specs().any(|spec| spec.has_route_certificates()) {
         return 4;
     }
-    if specs().any(|spec| spec.needs_feature_level_4()) {
+    if specs().any(|spec| spec.needs_auto_defaults_level()) {
         return 3;
     }
     let has_counted = model.ids_skipped_for > 0 || model.last_volume_generation.0 > 0 || model.last_operation.0 > 0;
     let has_adopted = !model.skipped_apps.is_empty() || model.apps.values().any(|app| app.skipped_revision.0 > 0);
-    let has_replies = model.keys.iter().any(|reply| reply.change.needs_feature_level_3());
+    let has_replies = model.keys.iter().any(|reply| reply.change.needs_operations_level());
     if has_counted || has_adopted || has_replies { 2 } else { 1 }
 }
 

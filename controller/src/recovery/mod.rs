@@ -10,11 +10,12 @@ use bellows_core::ids::LogIndex;
 use bellows_core::limits::incarnation_step;
 use bellows_core::model::Model;
 use bellows_core::model::apply::apply;
-use bellows_core::model::group::{FEATURE_LEVEL, MemberRecord};
+use bellows_core::model::group::MemberRecord;
 use bellows_image::Store;
 use bellows_image::files::{remove_if_exists, replace_file};
 use bellows_member::{Committed, HardState, LogStorage, Persist, Snapshot};
 use bellows_types::Timestamp;
+use bellows_types::feature_level;
 use prost::Message;
 
 use crate::auth::key_fingerprint;
@@ -93,7 +94,7 @@ pub fn restore(file: &Path, passphrase: &str, target: Option<(&Path, &Path)>) ->
     let (mut backup, created) = archive::verify(file, passphrase)?;
     let model = model_from_log(backup.snapshot.take().unwrap_or_default())
         .ok()
-        .filter(|model| model.group.feature_level <= FEATURE_LEVEL);
+        .filter(|model| model.group.feature_level <= feature_level::LATEST);
     let mut model = model.ok_or_else(|| RecoveryError::Newer { path: file.to_owned() })?;
     let data = RecoveredData::of(&model, None, created);
     let Some((state, store)) = target else { return Ok(data) };

@@ -7,6 +7,7 @@ pub mod allowance;
 pub mod app;
 pub mod capability;
 mod error_chain;
+pub mod feature_level;
 pub mod ids;
 pub mod image_name;
 pub mod kept_room;

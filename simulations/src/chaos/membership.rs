@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 
 use bellows_core::model::command::{Change, Command};
-use bellows_core::model::group::{FEATURE_LEVEL, GroupState, MemberRecord, MemberToken, ObservedMember};
+use bellows_core::model::group::{GroupState, MemberRecord, MemberToken, ObservedMember};
 use bellows_member::{MemberId, MemoryLog};
 use bellows_types::Timestamp;
+use bellows_types::feature_level;
 
 use super::event::{ControllerIndex, SimulationEvent};
 use super::simulation::{CONTROLLERS, Simulation};
@@ -53,7 +54,7 @@ impl Simulation {
             let observe = |behind| ObservedMember {
                 address: String::new(),
                 dashboard_port: None,
-                feature_level: FEATURE_LEVEL,
+                feature_level: feature_level::LATEST,
                 caught_up: behind == 0,
             };
             group.advance(leader.id.0, &answering.map(|(id, behind)| (id.0, observe(behind))).collect())
@@ -76,7 +77,7 @@ impl Simulation {
     fn group_at(&self, index: ControllerIndex) -> GroupState {
         let mut group = self.controllers[index].core.model().group.clone();
         if group.version == 0 {
-            (group.last_member, group.feature_level) = (CONTROLLERS as u64, FEATURE_LEVEL);
+            (group.last_member, group.feature_level) = (CONTROLLERS as u64, feature_level::LATEST);
             group.members =
                 (1..=group.last_member).map(|id| (id, MemberRecord { voter: true, ..Default::default() })).collect();
         }

@@ -2,6 +2,7 @@
 
 use bellows_types::app::NAME_RULE;
 use bellows_types::app::bounds::is_name;
+use bellows_types::feature_level;
 
 use super::{AdmissionContext, require_feature_level};
 use crate::context::{ClusterView, LEADER};
@@ -14,7 +15,7 @@ const MAX_APPS: usize = 100;
 const MAX_NAME_BYTES: usize = 128;
 
 pub(super) fn admit(ctx: &AdmissionContext<'_>, mut change: AccessChange) -> Result<Change, Refusal> {
-    require_feature_level(&ctx.view, 9)?;
+    require_feature_level(&ctx.view, feature_level::ACCOUNTS)?;
     match &mut change {
         AccessChange::AddAccount(account) => {
             check_account(account)?;

@@ -6,6 +6,7 @@ use bellows_types::app::StandbyMode;
 use bellows_types::capability::{
     APP_LOGS, LOOPBACK_ROUTES, NO_WAKE, REPLICA_PORTS, ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY,
 };
+use bellows_types::feature_level;
 use bellows_types::{AppId, AppSpec, Generation, NodeId};
 
 use super::defaults::{choose_protocols, with_defaults};
@@ -155,7 +156,9 @@ fn release(
         return Ok(AdmittedRequest { apps: admitted, ..AdmittedAction::Answer(outcome).into() });
     }
     let specs: Vec<&AppSpec> = apps.iter().map(|app| &*app.spec).collect();
-    require_feature_level(view, if removed.is_empty() { 0 } else { 8 })?;
+    if !removed.is_empty() {
+        require_feature_level(view, feature_level::PROJECTS)?;
+    }
     specs.iter().try_for_each(|spec| super::permissions::check_routes(ctx, spec))?;
     relations::check(model, &specs, &removed)?;
     projects::check(view, &specs, &removed)?;
@@ -165,7 +168,9 @@ fn release(
     }
     for app in admitted.iter_mut().filter(|app| app.changed) {
         certificates::check_feature_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
-        require_feature_level(view, if app.spec.needs_feature_level_2() { 2 } else { 0 })?;
+        if app.spec.needs_mounts_level() {
+            require_feature_level(view, feature_level::MOUNTS)?;
+        }
         check_policy_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         check_agents_have_standby(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
         app.notices.extend(ignored_fields(view, &app.spec));
@@ -176,7 +181,7 @@ fn release(
         app.notices.extend(signals::missing_reader(view, &app.spec));
     }
     let new_volumes = provide_volumes(view, &mut admitted)?;
-    model.check_apps(&apps, &new_volumes, &removed, view.feature_level() >= 3)?;
+    model.check_apps(&apps, &new_volumes, &removed, view.feature_level() >= feature_level::OPERATIONS)?;
     let unchanged = match &apps[..] {
         [only] => model.app_named(&only.spec).map(|app| Outcome::App {
             app: app.id,
@@ -202,7 +207,7 @@ fn provide_volumes(view: &ClusterView<'_>, apps: &mut [AdmittedApp]) -> Result<B
         let has_other_user = |key: String| view.volume_users(&key).any(|user| user.current.spec.name != specs[0].name);
         let shares = specs.len() > 1 || volume_keys(specs[0]).any(has_other_user);
         if shares && specs[0].mounts.volumes.iter().any(|mount| mount.shared) {
-            require_feature_level(view, 8)?;
+            require_feature_level(view, feature_level::PROJECTS)?;
         }
         let provided = planner.provide(&volume_groups::as_one_app(view, &specs));
         let notices = provided.map_err(|refusal| refusal.of_app(specs[0], apps.len()))?;
@@ -227,16 +232,16 @@ fn stop_grace_needs_restart(view: &ClusterView<'_>, spec: &AppSpec) -> Option<St
 
 fn check_policy_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
     let newest = spec
-        .field_of_feature_level_10()
-        .map(|field| (field, 10))
-        .or(spec.field_of_feature_level_8().map(|field| (field, 8)))
-        .or(spec.field_of_feature_level_7().map(|field| (field, 7)))
-        .or(spec.standby().map(|_| ("policy.standby", 6)));
+        .field_of_observability_level()
+        .map(|field| (field, feature_level::OBSERVABILITY))
+        .or(spec.field_of_projects_level().map(|field| (field, feature_level::PROJECTS)))
+        .or(spec.field_of_elasticity_level().map(|field| (field, feature_level::ELASTICITY)))
+        .or(spec.standby().map(|_| ("policy.standby", feature_level::STANDBY)));
     if let Some((field, level)) = newest.filter(|(_, level)| view.feature_level() < *level) {
         let advice = "upgrade all controllers, and start them without --feature-level (`bellows member list`)";
         return Err(Refusal::BadSpec(format!("spec.{field}: it needs feature level {level}; {advice}")));
     }
-    if spec.needs_feature_level_4() && view.feature_level() < 4 {
+    if spec.needs_auto_defaults_level() && view.feature_level() < feature_level::AUTO_DEFAULTS {
         let advice =
             "set a time, or upgrade all controllers and start them without --feature-level (`bellows member list`)";
         return Err(Refusal::BadSpec(format!("spec.policy.idle_grace: `auto` needs feature level 4; {advice}")));
@@ -280,7 +285,7 @@ fn changes(
     removed: BTreeSet<AppId>,
     fingerprint: u64,
 ) -> Vec<Change> {
-    let has_level = view.feature_level() >= 3;
+    let has_level = view.feature_level() >= feature_level::OPERATIONS;
     let (without_id, new_volumes): (BTreeMap<_, _>, BTreeMap<_, _>) =
         new_volumes.into_iter().partition(|(_, node)| !has_level || view.state.volumes.disk(*node).is_none());
     let volumes: BTreeMap<_, _> = without_id

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bellows_types::AppSpec;
 use bellows_types::app::Route;
+use bellows_types::feature_level;
 
 use super::{AdmittedAction, AdmittedRequest, require_feature_level};
 use crate::context::ClusterView;
@@ -51,7 +52,7 @@ pub(super) fn check_secret(view: &ClusterView<'_>, key: &str, reading: &Certific
 
 pub(super) fn check_feature_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
     match spec.traffic.routes.iter().position(|route| route.certificate.is_some()) {
-        Some(index) if view.feature_level() < 5 => Err(Refusal::BadSpec(format!(
+        Some(index) if view.feature_level() < feature_level::CERTIFICATES => Err(Refusal::BadSpec(format!(
             "spec.routes[{index}].tls: `auto` and `secret` need feature level 5; upgrade all controllers, and start them without --feature-level (`bellows member list`)"
         ))),
         _ => Ok(()),
@@ -67,5 +68,6 @@ pub(super) fn update_settings(
     if settings == view.model.acme.settings {
         return Ok(AdmittedAction::Answer(Outcome::Done).into());
     }
-    require_feature_level(view, 5).map(|()| Change::Acme(AcmeChange::Settings(settings)).into())
+    require_feature_level(view, feature_level::CERTIFICATES)
+        .map(|()| Change::Acme(AcmeChange::Settings(settings)).into())
 }

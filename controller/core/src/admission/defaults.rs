@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use bellows_types::app::{HoldLimits, Protocol, ReplicaLimits};
+use bellows_types::feature_level;
 use bellows_types::{AppSpec, Bytes};
 
 use crate::context::ClusterView;
@@ -15,7 +16,7 @@ const DEFAULT_MEMORY_LIMIT: Bytes = Bytes(512 << 20);
 
 /// Returns the spec to store for a requested one. `default_memory`: its file declares no memory.
 pub(super) fn with_defaults(view: &ClusterView<'_>, mut spec: AppSpec, default_memory: bool) -> AppSpec {
-    if view.feature_level() < 4 {
+    if view.feature_level() < feature_level::AUTO_DEFAULTS {
         copy_cpu_default(&mut spec.limits, &ReplicaLimits::default());
         copy_hold_default(&mut spec.traffic.hold, &HoldLimits::default());
     }

@@ -18,6 +18,7 @@ mod signals;
 pub mod transfers;
 mod volume_groups;
 
+use bellows_types::feature_level;
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
 use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
 
@@ -57,7 +58,7 @@ pub struct AdmittedRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdmittedAction {
-    /// The last change answers the request. There are several only below feature level 3.
+    /// The last change answers the request. There are several only below feature level `OPERATIONS`.
     Propose(Vec<Change>),
     /// Nothing has to be written.
     Answer(Outcome),
@@ -163,11 +164,11 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
 fn check_changes(view: &ClusterView<'_>, action: &AdmittedAction) -> Result<(), Refusal> {
     let AdmittedAction::Propose(changes) = action else { return Ok(()) };
     changes.iter().try_for_each(|change| {
-        if change.needs_feature_level_3() {
-            require_feature_level(view, 3)?;
+        if change.needs_operations_level() {
+            require_feature_level(view, feature_level::OPERATIONS)?;
         }
-        if change.needs_feature_level_7() {
-            require_feature_level(view, 7)?;
+        if change.needs_elasticity_level() {
+            require_feature_level(view, feature_level::ELASTICITY)?;
         }
         view.model.check_quotas(change, view.now)?;
         match change {

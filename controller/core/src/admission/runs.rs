@@ -1,6 +1,7 @@
 //! Admits the runs that operators start and stop.
 
 use bellows_types::app::{RunOptions, Scale};
+use bellows_types::feature_level;
 use bellows_types::{AppId, AppSpec, ExitStatus};
 
 use super::apps::check_permitted;
@@ -15,7 +16,7 @@ use crate::request::RunRequest;
 /// Uses the newest revision and waits for no dependency, so that an operator can repair what a release is waiting for.
 pub(super) fn start(ctx: &AdmissionContext<'_>, request: &RunRequest) -> Result<AdmittedRequest, Refusal> {
     let view = &ctx.view;
-    require_feature_level(view, 8)?;
+    require_feature_level(view, feature_level::PROJECTS)?;
     let app = view.model.find_app(&request.tenant, &request.name)?;
     if !has_program(request) && app.current.spec.job().is_none() {
         let name = &request.name;

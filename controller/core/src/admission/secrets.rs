@@ -1,5 +1,7 @@
 //! Admits changes of secrets. The caller has sealed the value, so the core never sees it.
 
+use bellows_types::feature_level;
+
 use super::{AdmittedAction, AdmittedRequest, require_feature_level, start};
 use crate::context::ClusterView;
 use crate::model::command::{Change, OperationStart, Outcome, Refusal};
@@ -19,13 +21,13 @@ pub(super) fn set(
     if let Some(app) = view.model.secret_users(&key).find(wants_variable).filter(|_| !fits_variable) {
         return Err(not_a_variable("value", name, &app.current.spec.name));
     }
-    require_feature_level(view, 2)?;
+    require_feature_level(view, feature_level::MOUNTS)?;
     if value.is_none() && view.model.apps_behind_secret(&key).next().is_none() {
         return Ok(AdmittedAction::Answer(Outcome::Done).into());
     }
     let has_users = view.model.secret_users(&key).next().is_some();
     // Below level 3 there are no operations. The leader that commits the version releases it, so the same value is stored again.
-    if view.feature_level() < 3 || !has_users {
+    if view.feature_level() < feature_level::OPERATIONS || !has_users {
         let value = value.or_else(|| view.model.newest_secret(&key).map(|newest| newest.value.clone()));
         return Ok(Change::SetSecret { key, value }.into());
     }
@@ -35,7 +37,11 @@ pub(super) fn set(
 
 pub(super) fn remove(view: &ClusterView<'_>, key: String) -> Result<Change, Refusal> {
     view.model.check_secret_removal(&key)?;
-    Ok(if view.feature_level() >= 3 { Change::RemoveSecret { key } } else { Change::SetSecret { key, value: None } })
+    Ok(if view.feature_level() >= feature_level::OPERATIONS {
+        Change::RemoveSecret { key }
+    } else {
+        Change::SetSecret { key, value: None }
+    })
 }
 
 pub(super) fn not_a_variable(field: &str, secret: &str, app: &str) -> Refusal {

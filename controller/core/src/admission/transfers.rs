@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_types::feature_level;
 use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, Bytes, Millis, NodeId, Resources, Timestamp};
 
@@ -20,7 +21,7 @@ const BYTES_PER_MILLISECOND: u64 = 1_024;
 
 /// Moves a volume with the others of its apps. Returns `None` if all of them are on the requested node.
 pub fn plan_move(view: &ClusterView<'_>, key: &str, node: Option<NodeId>) -> Result<Option<OperationStart>, Refusal> {
-    require_feature_level(view, 3)?;
+    require_feature_level(view, feature_level::OPERATIONS)?;
     let own = view.model.volumes.get(key).ok_or_else(|| Refusal::unknown_volume(key))?;
     let all = with_others_of_app(view, key);
     let moved: BTreeMap<_, _> = all
@@ -61,7 +62,7 @@ pub(super) fn plan_restore(
     size: Bytes,
     upload: u64,
 ) -> Result<OperationStart, Refusal> {
-    require_feature_level(view, 3)?;
+    require_feature_level(view, feature_level::OPERATIONS)?;
     check_replaceable(view, key)?;
     let own = view.model.volumes.get(key).copied().unwrap_or_default();
     let size = size.max(own.size);
@@ -145,7 +146,7 @@ fn check_room_for_running_app(view: &ClusterView<'_>, key: &str, node: NodeId) -
 }
 
 pub(super) fn drain(view: &ClusterView<'_>, node: NodeId, deadline: Timestamp) -> Result<OperationStart, Refusal> {
-    require_feature_level(view, 3)?;
+    require_feature_level(view, feature_level::OPERATIONS)?;
     let files = view
         .state
         .volumes
@@ -179,7 +180,7 @@ pub(super) fn remove(view: &ClusterView<'_>, key: String) -> Result<Change, Refu
         require_unused(view, &key, record.node)?;
     }
     Ok(match view.feature_level() {
-        3.. => Change::RemoveVolume { key },
+        feature_level::OPERATIONS.. => Change::RemoveVolume { key },
         _ => Change::SetVolumes { description: format!("volume {key} removed"), volumes: [(key, None)].into() },
     })
 }

@@ -15,7 +15,7 @@ pub const FIRST_ADMIN: &str = "admin";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessState {
-    /// Counts the changes. 0: nothing is stored that needs feature level 9.
+    /// Counts the changes. 0: nothing is stored that needs feature level `ACCOUNTS`.
     pub version: u64,
     /// By id, without the first admin.
     pub accounts: BTreeMap<String, Account>,

@@ -146,12 +146,12 @@ pub enum Change {
         volumes: BTreeMap<String, Option<VolumeRecord>>,
         description: String,
     },
-    /// Declares or changes all of these apps, or none. This and the following changes need feature level 3.
+    /// Declares or changes all of these apps, or none. This and the following changes need feature level `OPERATIONS`.
     ApplyApps {
         apps: Vec<AppDeclaration>,
         /// By key. They get their ids now, and their files when the leader has asked the node.
         new_volumes: BTreeMap<String, NodeId>,
-        /// Apps that are removed first. Needs feature level 8.
+        /// Apps that are removed first. Needs feature level `PROJECTS`.
         #[serde(default)]
         removed: BTreeSet<AppId>,
         /// Of the request, to recognise a repetition without keeping the specs.
@@ -196,16 +196,16 @@ pub enum Change {
     AdoptNode(UnknownNode),
     /// Treats a node as removed.
     RejectNode(UnknownNode),
-    /// Needs feature level 5.
+    /// Needs feature level `CERTIFICATES`.
     Acme(AcmeChange),
-    /// This and the following changes need feature level 7.
+    /// This and the following changes need feature level `ELASTICITY`.
     OverrideScale(OverrideRequest),
     SetMetric(MetricUpdate),
     SetRebalancing(bool),
     Pool(super::pools::PoolChange),
-    /// Needs feature level 8.
+    /// Needs feature level `PROJECTS`.
     Run(Box<super::runs::RunChange>),
-    /// This and the following change need feature level 9.
+    /// This and the following change need feature level `ACCOUNTS`.
     Access(Box<super::access::AccessChange>),
     /// The agents of these nodes have reported these ports.
     RecordPorts {
@@ -215,8 +215,8 @@ pub enum Change {
 }
 
 impl Change {
-    /// Returns whether controllers below feature level 3 cannot read it.
-    pub fn needs_feature_level_3(&self) -> bool {
+    /// Returns whether controllers below feature level `OPERATIONS` cannot read it.
+    pub fn needs_operations_level(&self) -> bool {
         matches!(
             self,
             Self::ApplyApps { .. }
@@ -235,8 +235,8 @@ impl Change {
         )
     }
 
-    /// The same for feature level 7.
-    pub fn needs_feature_level_7(&self) -> bool {
+    /// The same for feature level `ELASTICITY`.
+    pub fn needs_elasticity_level(&self) -> bool {
         matches!(self, Self::OverrideScale(_) | Self::SetMetric(_) | Self::SetRebalancing(_) | Self::Pool(_))
     }
 

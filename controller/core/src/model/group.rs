@@ -5,21 +5,11 @@
 use std::collections::BTreeMap;
 
 use bellows_types::Timestamp;
+use bellows_types::feature_level;
 use serde::{Deserialize, Serialize};
 
 use super::permitted::PermittedOptions;
 
-/// Rises with each release that stores something which earlier controllers cannot read.
-///
-/// 1: several controllers. 2: calls between apps, files, secrets and volumes. 3: generations of volumes, operations, several
-/// apps in one entry, and skipped ids. 4: `idle_grace: auto`, and the defaults for the CPU limit and `hold.time`.
-/// 5: certificates of routes, and ACME. 6: standby replicas. 7: metrics, schedules, overrides, `no_wake`, priorities, disruption budgets and node pools.
-/// 8: jobs, projects, conditions of releases, volumes of several apps, and more options for mounts and checks.
-/// 9: users, API tokens, quotas, join tokens that are revoked or for one server, and the ports of members and nodes.
-/// 10: the blocks `logs` and `prometheus` of apps.
-pub const FEATURE_LEVEL: u32 = 10;
-/// Members below this level would drop `MemberRecord::dashboard_port`.
-pub const DASHBOARD_PORT_LEVEL: u32 = 9;
 /// Seven voters and two replacements. Each further one only slows down changes.
 const MAX_MEMBERS: usize = 9;
 
@@ -177,7 +167,7 @@ impl GroupState {
             }
             if let Some(port) = seen
                 .dashboard_port
-                .filter(|port| self.feature_level >= DASHBOARD_PORT_LEVEL && member.dashboard_port != Some(*port))
+                .filter(|port| self.feature_level >= feature_level::ACCOUNTS && member.dashboard_port != Some(*port))
             {
                 member.dashboard_port = Some(port);
                 return Ok(Some(format!("member m{id} has its dashboard on port {port}")));

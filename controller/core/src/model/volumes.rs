@@ -99,7 +99,7 @@ impl Model {
         self.apps_of(split_key(key).0).filter(|app| app.active_specs().any(|spec| mounts_volume(spec, key)))
     }
 
-    /// Returns whether several apps mount one volume, which needs feature level 8.
+    /// Returns whether several apps mount one volume, which needs feature level `PROJECTS`.
     pub fn has_volume_of_several_apps(&self) -> bool {
         let mut users = std::collections::BTreeMap::new();
         self.declared_apps().any(|app| app.volume_keys().any(|key| *users.entry(key).or_insert(app.id) != app.id))

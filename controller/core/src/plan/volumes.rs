@@ -3,6 +3,7 @@
 //! A file is deleted only if an operator has removed it, if the log says that it has expired, or if the log says that it was never
 //! committed. Any other unknown file stays.
 
+use bellows_types::feature_level;
 use bellows_types::volume::{HeldVolume, VolumeAction, VolumeFileState};
 use bellows_types::{Bytes, Millis, NodeId};
 
@@ -193,7 +194,7 @@ fn is_returned(view: &ClusterView<'_>, key: &str, record: &VolumeRecord, (node, 
 }
 
 fn record_change(view: &ClusterView<'_>, key: &str, record: &VolumeRecord, node: NodeId, size: Bytes) -> Change {
-    if view.feature_level() >= 3 {
+    if view.feature_level() >= feature_level::OPERATIONS {
         return Change::RecordVolume { key: key.to_owned(), generation: record.generation, node, size };
     }
     let volumes = [(key.to_owned(), Some(VolumeRecord { node, size, ..*record }))].into();

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_types::feature_level;
 use serde::Serialize;
 
 use super::allowance::GrantedAllowance;
@@ -29,7 +30,6 @@ use super::volumes::VolumeStatus;
 use crate::ids::{AppId, Fence, NodeId, OrderSequence, ReplicaId};
 use crate::model::TerminatedReplica;
 use crate::model::command::UnknownNode;
-use crate::model::group::FEATURE_LEVEL;
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Resources};
 use bellows_types::{AppSpec, SpecDigest};
@@ -181,7 +181,7 @@ impl ClusterState {
             unrecorded_terminations: Vec::new(),
             terminations_recorded_at: Timestamp(0),
             measured_after,
-            offered_feature_level: FEATURE_LEVEL,
+            offered_feature_level: feature_level::LATEST,
             volumes: VolumeStatus::default(),
             operations: OperationsStatus::default(),
             certificates: CertificatesStatus::default(),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::plan::retire::drain_deadline;
 use crate::state::pools::DeliveredServer;
 use bellows_types::NodeId;
+use bellows_types::feature_level;
 use bellows_types::pool::PoolSpec;
 
 use super::View;
@@ -146,7 +147,7 @@ fn problems(view: &ClusterView<'_>, pool: &PoolStatus, servers: &[ObservedServer
     };
     let omitted = servers.iter().find(is_omitted);
     let all = [
-        (view.feature_level() < 7).then(|| NEEDS_UPGRADE.to_owned()),
+        (view.feature_level() < feature_level::ELASTICITY).then(|| NEEDS_UPGRADE.to_owned()),
         pool.list_error
             .as_ref()
             .map(|error| with_advice(error, "repair the provider, because no server is deleted meanwhile")),

@@ -7,8 +7,9 @@ use bellows_core::model::access::{AccessChange, AccessSettings, Account};
 use bellows_core::model::command::Outcome;
 use bellows_core::model::grant::AccessRole::{self, Admin, Deployer, Viewer};
 use bellows_core::model::grant::{AccessAction, AccessTarget, Grant};
-use bellows_core::model::group::{FEATURE_LEVEL, GroupState, MemberRecord, ObservedMember};
+use bellows_core::model::group::{GroupState, MemberRecord, ObservedMember};
 use bellows_core::model::quota::QuotaLimits;
+use bellows_types::feature_level;
 use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, Bytes, Millis};
 
@@ -107,9 +108,11 @@ fn a_tenant_cannot_listen_on_a_port_of_bellows_or_of_the_system() {
     let cluster = &mut TestCluster::new(Config { own_ports: vec![7401], ..Config::default() });
     cluster.accept(add(user("ann", Deployer, "default")));
     let address = "other:7403".to_owned();
-    let mut group = GroupState { version: 1, last_member: 1, feature_level: FEATURE_LEVEL, ..GroupState::default() };
+    let mut group =
+        GroupState { version: 1, last_member: 1, feature_level: feature_level::LATEST, ..GroupState::default() };
     group.members.insert(1, MemberRecord { address: address.clone(), voter: true, ..MemberRecord::default() });
-    let seen = ObservedMember { address, dashboard_port: Some(7483), feature_level: FEATURE_LEVEL, caught_up: true };
+    let seen =
+        ObservedMember { address, dashboard_port: Some(7483), feature_level: feature_level::LATEST, caught_up: true };
     let description = group.advance(1, &[(1, seen)].into()).expect("it is allowed").expect("the port is new");
     assert_eq!(group.advance(1, &[].into()), Ok(None), "the port stays while the member is down");
     cluster.accept(Request::SetGroup { group: Box::new(group), description });

@@ -11,6 +11,7 @@ use bellows_core::model::command::Outcome;
 use bellows_core::model::secrets::{CertificateFacts, CertificateReading};
 use bellows_core::task::{AcmeResult, AcmeStep, HttpChallenge, Task, TaskResult};
 use bellows_types::app::{CertificateSource, Route};
+use bellows_types::feature_level;
 use bellows_types::{AppSpec, Millis, Timestamp};
 
 use crate::support::TestCluster;
@@ -390,7 +391,7 @@ fn a_secret_is_checked_served_and_replaced_without_a_revision() {
 
 #[test]
 fn a_lower_feature_level_stores_neither_certificates_nor_settings() {
-    let mut cluster = TestCluster::new(Config { feature_level: 4, ..Config::default() });
+    let mut cluster = TestCluster::new(Config { feature_level: feature_level::AUTO_DEFAULTS, ..Config::default() });
     for request in [apply(site("default", "web", HOST, "auto")), settings(None, Some("ops@example.org"))] {
         assert!(refusal(&mut cluster, request).contains("feature level 5"));
     }

@@ -6,6 +6,7 @@ use bellows_core::input::Request;
 use bellows_core::model::command::NodeState;
 use bellows_types::Millis;
 use bellows_types::app::{AppSpec, DisruptionBudget, WhenFull};
+use bellows_types::feature_level;
 
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, resources, spread};
@@ -78,7 +79,8 @@ fn a_new_node_is_filled_with_the_fewest_moves_and_replacements_come_first() {
 
 #[test]
 fn an_upgraded_cluster_only_shows_its_moves_until_it_is_turned_on() {
-    let (mut cluster, _) = two_nodes_with(app("web", 12), Config { feature_level: 6, ..Config::default() });
+    let (mut cluster, _) =
+        two_nodes_with(app("web", 12), Config { feature_level: feature_level::STANDBY, ..Config::default() });
     let (index, model) = (cluster.core.applied(), Box::new(cluster.core.model().clone()));
     cluster.core = bellows_core::Core::with_rules(Config::default(), *cluster.core.rules());
     cluster.step(bellows_core::input::Input::Restored { index, model });

@@ -6,10 +6,11 @@ use bellows_core::ids::{LogIndex, NodeId, ReplicaId};
 use bellows_core::input::{Input, Request};
 use bellows_core::model::Model;
 use bellows_core::model::command::Outcome;
-use bellows_core::model::group::{FEATURE_LEVEL, MemberRecord};
+use bellows_core::model::group::MemberRecord;
 use bellows_core::model::volumes::VolumeRecord;
 use bellows_core::{Config, Core};
 use bellows_types::AppSpec;
+use bellows_types::feature_level;
 use bellows_types::units::{Bytes, Millis};
 use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeReport};
 
@@ -179,7 +180,7 @@ fn the_id_after_that_of_a_rejected_node_is_not_given_out() {
 fn add_members(cluster: &mut TestCluster) {
     let mut group = cluster.core.model().group.clone();
     group.members = (1..=3).map(|id| (id, MemberRecord { voter: true, ..MemberRecord::default() })).collect();
-    (group.version, group.feature_level) = (group.version + 1, FEATURE_LEVEL);
+    (group.version, group.feature_level) = (group.version + 1, feature_level::LATEST);
     cluster.request(Request::SetGroup { group: Box::new(group), description: "members joined".to_owned() });
 }
 

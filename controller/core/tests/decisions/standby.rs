@@ -8,6 +8,7 @@ use bellows_core::Config;
 use bellows_core::ids::{AppId, NodeId, ReplicaId};
 use bellows_core::view::settled::Settled;
 use bellows_types::app::{AppSpec, Autoscaling, Scale, ScalingPolicy, StandbyMode, WhenFull};
+use bellows_types::feature_level;
 use bellows_types::report::StandbyState::{self, Awake, NoRoom, SwappedOut, WaitingForRoom, WaitingForStops};
 use bellows_types::units::{Bytes, Millis};
 
@@ -415,7 +416,7 @@ fn explain_suggests_standby_after_a_request_has_waited_for_a_slow_start() {
 
 #[test]
 fn a_lower_feature_level_refuses_standby() {
-    let mut cluster = TestCluster::new(Config { feature_level: 5, ..Config::default() });
+    let mut cluster = TestCluster::new(Config { feature_level: feature_level::CERTIFICATES, ..Config::default() });
     cluster.request(apply(spec("web", |_| {})));
     assert!(cluster.notes.iter().any(|note| note.contains("it needs feature level 6")), "{:?}", cluster.notes);
     assert!(cluster.core.model().apps.is_empty());

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use bellows_core::input::{Request, Requester};
 use bellows_core::model::group::{
-    DASHBOARD_PORT_LEVEL, GroupError, GroupState, MemberRecord, MemberToken, ObservedMember, ObservedMembers, port_of,
+    GroupError, GroupState, MemberRecord, MemberToken, ObservedMember, ObservedMembers, port_of,
 };
 use bellows_proto::member::MemberStatus;
 use bellows_proto::node::{JoinMemberRequest, JoinMemberResponse};
 use bellows_registry::blocking;
 use bellows_types::error_chain;
+use bellows_types::feature_level;
 use bellows_types::wire::InvalidField;
 use tokio::sync::Mutex;
 use tonic::Status;
@@ -58,7 +59,7 @@ impl GroupService {
         if group.version == 0 {
             let MemberStatus { id, address, dashboard, feature_level, .. } = self.peers.own();
             let key = key_fingerprint(&self.identity.key);
-            let dashboard_port = port_of(&dashboard).filter(|_| feature_level >= DASHBOARD_PORT_LEVEL);
+            let dashboard_port = port_of(&dashboard).filter(|_| feature_level >= feature_level::ACCOUNTS);
             group.members.insert(id, MemberRecord { key, address, voter: true, replaces: None, dashboard_port });
             (group.last_member, group.feature_level) = (id, feature_level);
             group.permitted = self.initial_settings.clone();

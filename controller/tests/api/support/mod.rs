@@ -15,6 +15,7 @@ use bellows_proto::node::{self as node, FromAgent, ToAgent};
 use bellows_proto::operator::operator_client::OperatorClient;
 use bellows_proto::operator::{self as operator};
 use bellows_proto::types;
+use bellows_types::feature_level;
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -52,7 +53,7 @@ pub fn config(dir: &Path) -> ControllerConfig {
         },
         join: Vec::new(),
         token: None,
-        feature_level: bellows_controller::FEATURE_LEVEL,
+        feature_level: feature_level::LATEST,
         range: None,
         seed: 1,
         rules: Rules::default(),

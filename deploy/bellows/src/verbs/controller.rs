@@ -5,7 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bellows_controller::{Controller, ControllerConfig, DEFAULT_CERTIFICATE_LIFE, FEATURE_LEVEL, Rules};
+use bellows_controller::{Controller, ControllerConfig, DEFAULT_CERTIFICATE_LIFE, Rules};
+use bellows_types::feature_level;
 use bellows_types::ports::{CONTROLLER_PORT, DASHBOARD_PORT};
 use clap::Args;
 use serde_json::json;
@@ -85,7 +86,7 @@ pub struct ControllerArgs {
     token: Option<String>,
 
     /// Keep the features of higher levels switched off, so that an upgrade can still be undone
-    #[arg(long, value_name = "LEVEL", default_value_t = FEATURE_LEVEL, value_parser = clap::value_parser!(u32).range(1..=i64::from(FEATURE_LEVEL)))]
+    #[arg(long, value_name = "LEVEL", default_value_t = feature_level::LATEST, value_parser = clap::value_parser!(u32).range(i64::from(feature_level::GROUP)..=i64::from(feature_level::LATEST)))]
     feature_level: u32,
 
     /// File with node pools, which add and delete servers; give every controller the same one

@@ -137,8 +137,8 @@ pub enum DisconnectPolicy {
 }
 
 impl AppSpec {
-    /// Returns whether controllers of feature level 1 would reject the spec, or lose a part of it.
-    pub fn needs_feature_level_2(&self) -> bool {
+    /// Returns whether controllers of feature level `GROUP` would reject the spec, or lose a part of it.
+    pub fn needs_mounts_level(&self) -> bool {
         let counts_requests =
             matches!(&self.scale, Scale::Auto(bounds) if bounds.policies.iter().any(ScalingPolicy::counts_requests));
         self.mounts != Mounts::default()
@@ -151,13 +151,13 @@ impl AppSpec {
             || counts_requests && self.traffic.routes.is_empty()
     }
 
-    /// Returns whether controllers below feature level 4 would lose something that the app file says. Defaults do not count.
-    pub fn needs_feature_level_4(&self) -> bool {
+    /// Returns whether controllers below feature level `AUTO_DEFAULTS` would lose something that the app file says. Defaults do not count.
+    pub fn needs_auto_defaults_level(&self) -> bool {
         matches!(&self.scale, Scale::Auto(bounds) if bounds.auto_idle_grace)
     }
 
-    /// Returns the first field that controllers below feature level 7 would lose.
-    pub fn field_of_feature_level_7(&self) -> Option<&'static str> {
+    /// Returns the first field that controllers below feature level `ELASTICITY` would lose.
+    pub fn field_of_elasticity_level(&self) -> Option<&'static str> {
         let fields = [
             ("policy.metrics", !self.metrics().is_empty()),
             ("policy.schedule", !self.schedule().is_empty()),
@@ -168,8 +168,8 @@ impl AppSpec {
         fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
     }
 
-    /// The same for feature level 8.
-    pub fn field_of_feature_level_8(&self) -> Option<&'static str> {
+    /// The same for feature level `PROJECTS`.
+    pub fn field_of_projects_level(&self) -> Option<&'static str> {
         let fields = [
             ("project", self.names.project.is_some()),
             ("aliases", !self.names.aliases.is_empty()),
@@ -187,8 +187,8 @@ impl AppSpec {
         fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field)).or(self.mounts.list_with_options())
     }
 
-    /// The same for feature level 10.
-    pub fn field_of_feature_level_10(&self) -> Option<&'static str> {
+    /// The same for feature level `OBSERVABILITY`.
+    pub fn field_of_observability_level(&self) -> Option<&'static str> {
         let Observability { logs, prometheus } = &self.observability;
         let fields = [("logs", *logs != LogOptions::default()), ("prometheus", prometheus.is_some())];
         fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
