@@ -2,7 +2,7 @@ use bellows_core::input::NodeFacts;
 use bellows_proto::node as proto;
 use bellows_types::units::Resources;
 use bellows_types::wire::{InvalidField, check_count, check_text, convert_all, convert_each, convert_required};
-use bellows_types::{AppSpec, ReplicaReport, SpecDigest, capability};
+use bellows_types::{AppSpec, ReplicaReport, SpecDigest, capability, version};
 
 use super::node_ports::ports_from_wire;
 use super::{Result, check_labels};
@@ -31,15 +31,16 @@ impl TryFrom<proto::Hello> for AgentHello {
         check_labels("labels", &hello.labels)?;
         check_text("ingress_address", &hello.ingress_address, MAX_TEXT_BYTES)?;
         check_count("capabilities", hello.capabilities.len(), MAX_CAPABILITIES)?;
+        let capabilities = capability::of_peer(hello.capabilities, hello.supports_mounts);
         let facts = NodeFacts {
             boot: hello.boot,
             proven_apps: None, // set by the session, which checks the proofs
             is_disk_full: hello.disk_full,
             capacity: capacity_from_wire(hello.capacity)?,
             labels: hello.labels,
-            version: hello.version,
+            version: version::of_peer(&hello.version, &capabilities).to_owned(),
             ingress: hello.ingress_address,
-            capabilities: capability::of_peer(hello.capabilities, hello.supports_mounts),
+            capabilities,
             volumes: hello
                 .volumes
                 .map(TryInto::try_into)

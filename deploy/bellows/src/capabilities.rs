@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bellows_proto::operator::StatusRequest;
+use bellows_proto::operator::{StatusRequest, StatusResponse};
 use bellows_types::capability;
 
 use crate::connection::Connection;
@@ -13,8 +13,7 @@ pub struct LeaderCapabilities(BTreeSet<String>);
 impl LeaderCapabilities {
     pub async fn fetch(connection: &mut Connection) -> Result<Self, Failure> {
         let status = connection.call(async |client| client.status(StatusRequest {}).await).await?;
-        // The first release does not count its members.
-        Ok(Self(capability::of_peer(status.capabilities, status.members > 0)))
+        Ok(Self(of_status(&status)))
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -31,4 +30,9 @@ impl LeaderCapabilities {
             .hint("upgrade the controllers to the version of this command")),
         }
     }
+}
+
+pub fn of_status(status: &StatusResponse) -> BTreeSet<String> {
+    // The first release does not count its members.
+    capability::of_peer(status.capabilities.clone(), status.members > 0)
 }

@@ -22,6 +22,7 @@ pub mod report;
 pub mod request_totals;
 pub mod time;
 pub mod units;
+pub mod version;
 pub mod volume;
 #[cfg(feature = "wire")]
 pub mod wire;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bellows_proto::member::MemberStatus;
 use bellows_proto::node::MemberAddresses;
 use bellows_proto::operator::{ListMembersResponse, Member};
+use bellows_types::version;
 use tokio::sync::watch;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::WatchStream;
@@ -33,7 +34,7 @@ impl GroupService {
                     reachable: true,
                     problems: problems(&status, &own),
                     behind: own.applied.saturating_sub(status.applied),
-                    version: status.version,
+                    version: version::of_member(&status.version, status.feature_level).to_owned(),
                     feature_level: status.feature_level,
                     dashboard: status.dashboard,
                     ..listed

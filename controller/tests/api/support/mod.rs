@@ -7,9 +7,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bellows_controller::{
-    Controller, ControllerConfig, Credential, PermittedOption, PermittedOptions, Rules, StartError,
-};
+use bellows_client::Credential;
+use bellows_controller::{Controller, ControllerConfig, PermittedOption, PermittedOptions, Rules, StartError};
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{self as node, FromAgent, ToAgent};
 use bellows_proto::operator::operator_client::OperatorClient;

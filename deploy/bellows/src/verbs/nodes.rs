@@ -46,7 +46,8 @@ pub async fn run(arguments: NodesArgs, globals: &Globals) -> Result<(), Failure>
 }
 
 fn table(nodes: &[NodeView]) -> Result<(), Failure> {
-    let mut table = Table::new(&["NODE", "STATE", ">REPLICAS", ">LOAD", ">CPU", ">MEMORY", ">DECLARED", "LABELS"]);
+    let mut table =
+        Table::new(&["NODE", "STATE", ">REPLICAS", ">LOAD", ">CPU", ">MEMORY", ">DECLARED", "VERSION", "LABELS"]);
     for node in nodes {
         let labels: Vec<String> = node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         table.row(vec![
@@ -60,6 +61,7 @@ fn table(nodes: &[NodeView]) -> Result<(), Failure> {
             format!("{}/{}", units::show_cpu(node.used.cpu_milli), units::show_cpu(node.capacity.cpu_milli)),
             format!("{}/{}", units::show_bytes(node.used.memory_bytes), units::show_bytes(node.capacity.memory_bytes)),
             format!("{} {}", units::show_cpu(node.declared.cpu_milli), units::show_bytes(node.declared.memory_bytes)),
+            node.version.clone(),
             labels.join(" "),
         ]);
     }

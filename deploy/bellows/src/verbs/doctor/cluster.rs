@@ -1,10 +1,11 @@
 //! Checks of the cluster that the credential belongs to.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
+use bellows_cli::requests;
 use bellows_proto::access::WhoAmIRequest;
 use bellows_proto::operator::{
-    ListMembersRequest, ListNodesRequest, ListProblemsRequest, ListRegistriesRequest, UpdateSettingsRequest,
+    ListNodesRequest, ListProblemsRequest, ListRegistriesRequest, Member, Node, UpdateSettingsRequest,
 };
 
 use super::Finding;
@@ -95,14 +96,8 @@ async fn check_access(connection: &mut Connection) -> Result<Vec<Finding>, Failu
 }
 
 async fn check_servers(connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
-    let members = connection.call(async |client| client.list_members(ListMembersRequest {}).await).await?.members;
+    let members = requests::list_members(connection).await?.members;
     let nodes = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?.nodes;
-    let versions = members
-        .iter()
-        .map(|one| &*one.version)
-        .chain(nodes.iter().map(|one| &*one.version))
-        .chain([env!("CARGO_PKG_VERSION")]);
-    let versions = Vec::from_iter(versions.filter(|version| !version.is_empty()).collect::<BTreeSet<_>>());
     Ok(vec![
         Finding::new(
             "controllers",
@@ -111,6 +106,28 @@ async fn check_servers(connection: &mut Connection) -> Result<Vec<Finding>, Fail
             "three survive the loss of one: see `bellows token --controller`",
         )
         .at_worst_a_warning(),
-        Finding::new("versions", versions.len() == 1, versions.join(", "), "finish the upgrade").at_worst_a_warning(),
+        check_versions(&members, &nodes),
     ])
+}
+
+fn check_versions(members: &[Member], nodes: &[Node]) -> Finding {
+    const MAX_NAMED: usize = 3;
+    let members = members.iter().map(|member| (&*member.version, format!("m{}", member.id)));
+    let nodes = nodes.iter().map(|node| (&*node.version, node.name.clone()));
+    let mut by_version: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let all = members.chain(nodes).chain([(env!("CARGO_PKG_VERSION"), "this command".to_owned())]);
+    // A server that has not answered has no version.
+    for (version, name) in all.filter(|(version, _)| !version.is_empty()) {
+        by_version.entry(version).or_default().push(name);
+    }
+
+    let are_equal = by_version.len() == 1;
+    let describe = |(version, names): (&str, Vec<String>)| match names.len() {
+        _ if are_equal => version.to_owned(),
+        ..=MAX_NAMED => format!("{version} ({})", names.join(", ")),
+        count => format!("{version} ({} and {} more)", names[..MAX_NAMED].join(", "), count - MAX_NAMED),
+    };
+    let found: Vec<String> = by_version.into_iter().map(describe).collect();
+    let remedy = "finish the upgrade: first the controllers, then the agents, then the commands";
+    Finding::new("versions", are_equal, found.join(", "), remedy).at_worst_a_warning()
 }
