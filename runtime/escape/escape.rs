@@ -2,7 +2,7 @@
 //!
 //! Exit code 0 means that the attempt succeeded, an errno that the kernel refused it, and 200 that it was not refused but found nothing. Attempts use
 //! invalid arguments where possible: an error that the kernel reports only after its permission check counts as success, without doing harm.
-//! `tests/escape/` lists all attempts with the expected result and the protection that stops each.
+//! `tests/runtime/escape/` lists all attempts with the expected result and the protection that stops each.
 #![no_std]
 #![no_main]
 

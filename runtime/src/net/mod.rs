@@ -45,7 +45,7 @@ pub use outside::{EgressRefusal, egress_refusal};
 pub use sockets::listeners;
 pub use subnet::{Ipv4Subnet, SubnetError};
 
-/// What the tests in `tests/firewall` use without a runtime.
+/// What the tests in `tests/runtime/firewall` use without a runtime.
 #[cfg(feature = "weakened-launcher")]
 pub mod for_tests {
     pub use super::error::NetError;

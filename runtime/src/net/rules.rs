@@ -9,7 +9,7 @@
 //! Apps with egress ([`EgressRules`]) have their addresses in the set `egress`. Connection tracking is used only then, because it costs time for
 //! every packet of the node.
 //!
-//! `tests/firewall/released` has the same rules in the syntax of `nft`, except those for [`Targets`], [`TransitFilter`] and the segment size.
+//! `tests/runtime/firewall/released` has the same rules in the syntax of `nft`, except those for [`Targets`], [`TransitFilter`] and the segment size.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

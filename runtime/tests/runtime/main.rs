@@ -1,0 +1,33 @@
+//! Tests with real containers. They are one program, which links once and runs them side by side.
+
+#[macro_use]
+extern crate bellows_testkit;
+
+#[path = "../../image/tests/image_support/mod.rs"]
+mod image_support;
+#[path = "../support/remote_runtime.rs"]
+mod remote_runtime;
+#[path = "../support/mod.rs"]
+mod support;
+
+mod adoption;
+mod containers;
+mod endurance;
+mod escape;
+mod execute;
+mod faults;
+mod firewall;
+mod hierarchy;
+mod limits;
+mod released_records;
+mod reproducible;
+mod roots;
+mod settings;
+mod shortages;
+mod signals;
+mod stacks;
+mod standby;
+mod volume_files;
+mod volume_hosts;
+
+bellows_testkit::main!(tests_per_cpu = 2);

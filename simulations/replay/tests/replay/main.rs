@@ -1,0 +1,5 @@
+//! Recorded load: reading it, and the decisions of Bellows and of the models.
+
+mod models;
+mod scaling;
+mod traces;

@@ -1,0 +1,149 @@
+//! Tests the executable with cgroup v2 only: a cluster of `bellows dev`, podman with `bellows oci`, and the OCI
+//! validation cases.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::built::{BuiltPackage, guest, packed};
+use bellows_testkit::needs;
+use bellows_vm::Guest;
+
+const LIMIT: Duration = Duration::from_secs(1200);
+
+const PROGRAMS: [&str; 2] = ["podman", "conmon"];
+
+/// podman calls its runtime without the word `oci`.
+const RUNTIME: &str = "#!/bin/sh\nexec BELLOWS oci \"$@\"\n";
+
+/// Prevents downloads and networks; everything else is podman's default.
+const CONTAINERS: &str = "[engine]
+cgroup_manager = \"cgroupfs\"
+events_logger = \"none\"
+[containers]
+log_driver = \"k8s-file\"
+";
+const STORAGE: &str = "[storage]
+driver = \"vfs\"
+graphroot = \"/tmp/podman\"
+runroot = \"/tmp/podman-run\"
+";
+
+/// The test below checks each line of the output.
+const SCRIPT: &str = "
+mkdir -p /tmp/root/bin /tmp/root/proc /tmp/root/sys /tmp/root/dev /tmp/root/tmp /tmp/root/etc /var/tmp /run/lock
+cp /bin/busybox /tmp/root/bin/
+for name in sh echo cat sleep hostname id kill; do ln -s busybox /tmp/root/bin/$name; done
+run() { podman --runtime /usr/local/bin/bellows-oci \"$@\"; }
+new=\"--network none --rootfs\"
+run run --rm $new /tmp/root echo it runs
+run run --rm $new /tmp/root sh -c 'exit 7'; echo \"exit code $?\"
+run run --rm --memory 64m --pids-limit 33 $new /tmp/root sh -c 'echo limits of $(id -u); cat /proc/self/cgroup'
+run run -d --name long $new /tmp/root sleep 1000 > /dev/null && echo started
+run exec long echo executed inside
+run exec long sh -c 'exit 5'; echo \"exec code $?\"
+cat /sys/fs/cgroup$(cut -d: -f3 /proc/$(run inspect -f '{{.State.Pid}}' long)/cgroup)/cgroup.procs | grep -c . | sed 's/^/processes: /'
+run pause long > /dev/null && run inspect -f 'paused: {{.State.Paused}}' long; run unpause long > /dev/null
+run stop -t 1 long > /dev/null && run inspect -f 'stopped: {{.State.Status}} {{.State.ExitCode}}' long
+run rm long > /dev/null && echo \"left: $(run ps -aq | grep -c .)\"
+";
+
+const EXPECTED: [&str; 9] = [
+    "it runs",
+    "exit code 7",
+    "limits of 0",
+    "started",
+    "executed inside",
+    "exec code 5",
+    "processes: 1",
+    "stopped: exited 137",
+    "left: 0",
+];
+
+/// Has one node, because three of an unoptimised build overload an emulated CPU.
+///
+/// Expects six replicas with two processes each. `/var/lib` is on the disk in
+/// memory, because images need a file system that supports id-mapped mounts. After SIGTERM nothing may be left.
+const CLUSTER: &str = "
+mkdir -p /tmp/lib && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN
+bellows agent --check
+bellows dev --demo --nodes 1 > /tmp/log 2>&1 &
+until bellows replicas demo > /dev/null 2>&1; do kill -0 $! || break; usleep 200000; done
+printf 'name: fixed\\nimage: demo\\nreplicas: 6\\nresources: {cpu: 100m, memory: 64Mi}\\n' > /tmp/fixed.yaml
+bellows apply -f /tmp/fixed.yaml --wait && bellows replicas fixed
+find /sys/fs/cgroup -path '*bellows-*/s*/cgroup.procs' -exec cat {} + | awk 'END { if (NR >= 12) print \"all are in groups\" }'
+bellows scale fixed 1 --wait && echo scaled
+kill -INT $! && wait $!; echo \"ended with $?\"; tail -5 /tmp/log
+for look in $(seq 50); do ls /sys/class/net | grep -q ^bw || break; usleep 100000; done
+echo \"left: $(ls -d /sys/fs/cgroup/bellows-* 2>/dev/null | grep -c .) cgroups, $(ls /sys/class/net | grep -c ^bw) links\"
+";
+
+/// Wakes a replica of each mode twice. Both must be the replicas that were started at first.
+const STANDBY: &str = "
+mkdir -p /tmp/lib && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN
+dd if=/dev/zero of=/tmp/swap bs=1M count=64 && mkswap /tmp/swap && swapon /tmp/swap
+bellows dev --demo --nodes 1 > /tmp/log 2>&1 &
+until bellows replicas demo > /dev/null 2>&1; do kill -0 $! || break; usleep 200000; done
+await() { for look in $(seq 30); do bellows $1 $mode | grep -q \"$2\" && return; usleep 200000; done; bellows explain $mode; tail /tmp/log; exit 1; }
+for mode in running frozen; do
+  policy=\"{min: 0, max: 1, standby: 1, standby_mode: $mode, warm_up: {path: /}, idle_grace: 2s, concurrency: {target: 4}}\"
+  echo \"{name: $mode, image: demo, ports: [8080], routes: [{host: $mode}], policy: $policy}\" | bellows apply -f - --wait
+  first=$(bellows replicas $mode | awk 'NR > 1 { print $1 }')
+  for round in 1 2; do
+    wget -q -O /dev/null --header \"Host: $mode\" http://127.0.0.1:8080/ && echo \"$mode answers $round\"
+    await explain \"of $round wake\"
+    await replicas ' standby  '
+  done
+  [ \"$(bellows replicas $mode | awk 'NR > 1 { print $1 }')\" = \"$first\" ] && echo \"$mode was kept\"
+done
+cat $(find /sys/fs/cgroup -path '*bellows-*/s*/memory.swap.current') | awk '$1 > 0 { n++ } END { print n \" use swap\" }'
+kill -INT $! && wait $!; echo \"ended with $?\"; tail -5 /tmp/log
+";
+
+#[test(slow)]
+fn standby_works_with_cgroup_v2() {
+    let lines = ["running answers 2", "running was kept", "frozen answers 2", "frozen was kept", "2 use swap"];
+    expect_of_cluster(STANDBY, &lines);
+}
+
+fn expect_of_cluster(script: &str, lines: &[&str]) {
+    let bellows = bellows();
+    let folder = bellows.parent().unwrap_or(Path::new("/")).display().to_string();
+    expect(packed(guest().program(&bellows)), &script.replace("BIN", &folder), lines);
+}
+
+#[test(slow)]
+fn a_cluster_works_with_cgroup_v2() {
+    expect_of_cluster(CLUSTER, &["all are in groups", "scaled", "ended with 0", "left: 0 cgroups, 0 links"]);
+}
+
+#[test(slow)]
+fn podman_works_over_bellows() {
+    let bellows = bellows();
+    let runtime = RUNTIME.replace("BELLOWS", &bellows.display().to_string());
+    let file = |guest: Guest, path: &str, mode, text: &str| guest.file(Path::new(path), mode, text.as_bytes());
+    let guest = file(guest(), "/usr/local/bin/bellows-oci", 0o755, &runtime);
+    let guest = file(guest, "/etc/containers/containers.conf", 0o644, CONTAINERS);
+    let guest = file(guest, "/etc/containers/storage.conf", 0o644, STORAGE);
+    let mut programs = PROGRAMS.map(needs::program).into_iter().chain([bellows]);
+    expect(packed(programs.try_fold(guest, |guest, path| guest.program(&path))), SCRIPT, &EXPECTED);
+}
+
+#[test(slow)]
+fn the_validation_cases_hold_over_cgroup_v2() {
+    let package = BuiltPackage::of("bellows");
+    let guest = packed([package.test("oci"), package.program("bellows")].into_iter().try_fold(guest(), Guest::program));
+    let cases = package.test("oci").display();
+    expect(guest, &format!("{cases} --test-threads=1 --color=never 2>&1\necho \"cases: $?\"\n"), &["cases: 0"]);
+}
+
+fn bellows() -> PathBuf {
+    BuiltPackage::of("bellows").program("bellows").to_owned()
+}
+
+fn expect(guest: Guest, script: &str, lines: &[&str]) {
+    let ran = guest.run(script, LIMIT).unwrap_or_else(|error| panic!("{error}"));
+    println!("{}", ran.printed.console.join("\n"));
+    let missing: Vec<&&str> =
+        lines.iter().filter(|line| !ran.printed.console.iter().any(|printed| printed == **line)).collect();
+    assert!(missing.is_empty(), "missing in the output: {missing:?}");
+}

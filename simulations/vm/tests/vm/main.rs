@@ -1,0 +1,11 @@
+//! Tests in a virtual machine.
+
+#[macro_use]
+extern crate bellows_testkit;
+
+mod boot;
+mod built;
+mod executable;
+mod suites;
+
+bellows_testkit::main!();

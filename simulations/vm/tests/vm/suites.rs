@@ -1,0 +1,90 @@
+//! Runs the runtime's tests with Debian 12's kernel and cgroup v2 only, in an emulated machine.
+//!
+//! To add a module of `runtime/tests/runtime`, add its name to [`SHORT_SUITES`] or [`LONG_SUITES`]. The tests see the variable [`INSIDE`]: it permits tests that could harm their
+//! machine, and extends timeouts, because system calls take ten times as long.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::built::{BuiltPackage, guest, packed};
+use bellows_testkit::needs;
+use bellows_vm::{Guest, GuestRun};
+
+/// Integration tests of `bellows-runtime` about cgroups and restarts. They run with every change, because users have cgroup v2
+/// and older kernels.
+const SHORT_SUITES: [&str; 5] = ["hierarchy", "limits", "settings", "standby", "stacks::restarts"];
+
+const LONG_SUITES: [&str; 6] = ["stacks", "firewall", "shortages", "execute", "containers", "escape"];
+
+const INSIDE: &str = "BELLOWS_IN_VM=1";
+
+/// For one boot. The long suites take 7 to 12 minutes on two cores with 2 GHz.
+const LIMIT: Duration = Duration::from_secs(1800);
+
+/// Programs that the tests use.
+const TOOLS: [&str; 6] = ["nft", "ip", "mkfs.ext4", "e2fsck", "resize2fs", "debugfs"];
+
+/// The guest's `/tmp` is ext2, which cannot reserve space for a file.
+const EXT4_TEMPORARY_FOLDER: &str = "export TMPDIR=/tmp/ext4
+mkdir $TMPDIR && truncate -s 2G /tmp/disk && mkfs.ext4 -q /tmp/disk && mount -o loop /tmp/disk $TMPDIR
+";
+
+#[test]
+fn the_tests_of_cgroups_pass_with_cgroup_v2_on_an_older_kernel() {
+    let console = run_suites("", &SHORT_SUITES);
+    assert_eq!(console.matches(" 0 ignored;").count(), SHORT_SUITES.len(), "every test runs in the guest");
+}
+
+#[test(slow)]
+fn the_other_tests_of_the_runtime_pass_with_cgroup_v2_on_an_older_kernel() {
+    run_suites("", &LONG_SUITES);
+}
+
+/// The guest's root has `CAP_SYS_RESOURCE`, which a mounted volume needs to grow. The root of a container may lack it.
+#[test(slow)]
+fn volumes_grow_while_they_are_mounted() {
+    let console = run_suites(EXT4_TEMPORARY_FOLDER, &["volume_files"]);
+    assert!(console.contains(" 0 ignored;"), "every test runs in the guest");
+}
+
+/// Runs a script, then these modules one after the other in one guest, and returns its console.
+fn run_suites(preparation: &str, names: &[&str]) -> String {
+    let (guest, tools) = (guest(), TOOLS.map(needs::program));
+    let runtime = BuiltPackage::of("bellows-runtime");
+    let tests = runtime.test("runtime");
+    let programs = [tests, runtime.program("bellows-launcher")].into_iter();
+    let mut programs = programs.chain(tools.iter().map(PathBuf::as_path));
+    let guest = packed(programs.try_fold(guest, Guest::program));
+    let ran =
+        guest.run(&(preparation.to_owned() + &script(tests, names)), LIMIT).unwrap_or_else(|error| panic!("{error}"));
+    let console = ran.printed.console.join("\n");
+    println!("{console}");
+    for name in names {
+        assert!(console.contains(&format!("suite {name}: 0\n")), "{name} failed");
+    }
+    assert!(!console.contains("running 0 tests"), "a module was renamed");
+    assert_eq!(ran.code, 0, "the script itself");
+    console
+}
+
+fn script(tests: &Path, suites: &[&str]) -> String {
+    let run = |name: &&str| {
+        format!("{} {name}:: --test-threads=1 --color=never 2>&1\necho \"suite {name}: $?\"\n", tests.display())
+    };
+    format!("export {INSIDE}\n{}", suites.iter().map(run).collect::<String>())
+}
+
+/// Proves that the exit code of the script is reported.
+#[test]
+fn a_script_that_fails_is_told_by_its_code_and_finds_what_a_container_needs() {
+    let guest = guest();
+    let script = "cat /proc/filesystems | tr '\\n' ' '; grep -c ' /tmp ext4 ' /proc/mounts; cat /sys/fs/cgroup/cgroup.controllers
+        lsmod | grep -c -E '^(overlay|veth|nf_tables|tcp_diag) '; ls /sys/class/net; exit 7";
+    let ran: GuestRun = guest.run(script, LIMIT).unwrap_or_else(|error| panic!("{error}"));
+    let console = ran.printed.console.join("\n");
+    assert_eq!(ran.code, 7, "{console}");
+    for found in ["overlay", "cpuset cpu io memory", "pids", "\n4\n", " lo"] {
+        assert!(console.contains(found), "no {found:?} in {console}");
+    }
+    assert!(!console.contains("cannot load") && !console.contains("no disk"), "{console}");
+}
