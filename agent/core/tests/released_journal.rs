@@ -48,6 +48,8 @@ fn the_data_has_every_kind_of_record() {
         let records = stored_records(&release);
         let kinds: BTreeSet<&String> = records.iter().filter_map(|record| record.as_object()?.keys().next()).collect();
         let all = ["Attempt", "Boot", "Ended", "Fence", "Forgotten", "Ordered", "Parked", "Spec", "Stop"];
-        assert_eq!(Vec::from_iter(kinds), all, "{}", release.display());
+        let is_before_standby = ["1fe3d60", "5684883"].iter().any(|commit| release.ends_with(commit));
+        let all = all.into_iter().chain((!is_before_standby).then_some("Standby"));
+        assert_eq!(Vec::from_iter(kinds), Vec::from_iter(BTreeSet::from_iter(all)), "{}", release.display());
     }
 }

@@ -111,7 +111,13 @@ fn every_log_entry_is_read_and_written_back_unchanged() {
     assert!(check_log(first_release().path()).contains("ApplyApp"));
     for_each_member(|state| {
         let kinds = check_log(state);
-        for kind in ["ApplyApp", "Reseal", "RollBack", "SetGroup", "SetRegistry", "SetSecret", "SetVolumes"] {
+        // Version 0.3, which added accounts, writes rollbacks and volumes as other kinds.
+        let of_version: &[&str] = if kinds.contains("Access") {
+            &["Acme", "ApplyApps", "RecordVolume", "Run", "StartOperation"]
+        } else {
+            &["RollBack", "SetVolumes"]
+        };
+        for &kind in ["ApplyApp", "Reseal", "SetGroup", "SetRegistry", "SetSecret"].iter().chain(of_version) {
             assert!(kinds.contains(kind), "the data has no {kind}: {kinds:?}");
         }
     });

@@ -35,6 +35,9 @@ fn check_records(agent: &Path) {
         assert!(ended.started_unix_ms <= ended.ended_unix_ms, "{ended:?}");
         *exits.entry(format!("{:?}", ended.exit)).or_default() += 1;
     }
+    // Version 0.3 added jobs, which end with code 0.
+    let has_jobs = !["1fe3d60", "5684883"].iter().any(|commit| agent.iter().any(|part| part == *commit));
+    assert_eq!(exits.remove("Code(0)").is_some(), has_jobs);
     // `Unknown` are those that ran when the data was saved.
     let kinds: Vec<&str> = exits.keys().map(String::as_str).collect();
     assert_eq!(kinds, ["Code(3)", "Code(9)", "OutOfMemory", "Signal(11)", "Signal(15)", "Unknown"], "{exits:?}");

@@ -48,22 +48,34 @@ macro_rules! release {
 
 // The first release had one controller and no secrets, volumes or backups. `first_state` tests its state.
 release!(commit_1fe3d60, Release::FIRST, with []);
-release!(commit_5684883, Release("5684883"));
+release!(commit_5684883, Release { commit: "5684883", version: "0.2.0" });
+release!(commit_4d64f23, Release::PREVIOUS);
 
-/// A released commit. Its data is in the folder of this name.
+/// `deploy/test --slow` builds the executable if it is missing, so this upgrade is tested in every clone.
+#[test(slow)]
+fn the_previous_release_is_upgraded() {
+    upgrade::an_upgrade_keeps_every_process(Release::PREVIOUS);
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Release(&'static str);
+pub struct Release {
+    /// Its data is in the folder of this name.
+    commit: &'static str,
+    /// What today's commands call it.
+    version: &'static str,
+}
 
 impl Release {
-    pub const FIRST: Self = Self("1fe3d60");
+    pub const FIRST: Self = Self { commit: "1fe3d60", version: "0.1.0" };
+    const PREVIOUS: Self = Self { commit: "4d64f23", version: "0.3.0" };
 
     fn path(self, path: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(self.0).join(path)
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(self.commit).join(path)
     }
 
     /// Decompresses a file whose name ends with `.zst`.
     fn bytes(self, path: &str) -> Vec<u8> {
-        let bytes = fs::read(self.path(path)).unwrap_or_else(|error| panic!("{}/{path}: {error}", self.0));
+        let bytes = fs::read(self.path(path)).unwrap_or_else(|error| panic!("{}/{path}: {error}", self.commit));
         if path.ends_with(".zst") { zstd::decode_all(&*bytes).expect("it is compressed with zstd") } else { bytes }
     }
 
@@ -71,8 +83,13 @@ impl Release {
         String::from_utf8(self.bytes(path)).expect("it is text")
     }
 
+    /// For files that earlier releases lack.
+    fn optional_text(self, path: &str) -> Option<String> {
+        self.path(path).exists().then(|| self.text(path))
+    }
+
     fn json(self, path: &str) -> Value {
-        serde_json::from_str(&self.text(path)).unwrap_or_else(|error| panic!("{}/{path}: {error}", self.0))
+        serde_json::from_str(&self.text(path)).unwrap_or_else(|error| panic!("{}/{path}: {error}", self.commit))
     }
 
     /// Returns the commands whose output is in `folder`, with that output. `image-ls.json` is that of `image ls`.
@@ -87,7 +104,10 @@ impl Release {
     /// Unpacks `data/NAME.tar.zst` into `folder`.
     fn unpack(self, name: &str, folder: &Path) {
         let archive = self.bytes(&format!("data/{name}.tar.zst"));
-        tar::Archive::new(&*archive).unpack(folder).expect("the data is a tar archive");
+        let mut archive = tar::Archive::new(&*archive);
+        // An agent deletes log files by their age.
+        archive.set_preserve_mtime(false);
+        archive.unpack(folder).expect("the data is a tar archive");
     }
 }
 

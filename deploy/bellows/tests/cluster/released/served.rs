@@ -35,7 +35,25 @@ pub fn json_fields_metrics_and_routes_are_still_there(release: Release) {
         let state = response(dashboard, "GET", "/live").find(|line| line.starts_with("data: {"));
         serde_json::from_str(state.expect("the stream has a state").trim_start_matches("data: ")).expect("it is JSON")
     });
+    if let Some(released) = release.optional_text("offered/http/openapi.json.zst") {
+        let today = api_items(&http::body(dashboard, "/api/v1/openapi.json"));
+        assert_eq!(Vec::from_iter(api_items(&released).difference(&today)), Vec::<&String>::new());
+    }
     cluster.end();
+}
+
+/// Returns the path of each route, parameter, response and field in an OpenAPI document.
+fn api_items(document: &str) -> BTreeSet<String> {
+    let document: Value = serde_json::from_str(document).expect("it is JSON");
+    let mut items = BTreeSet::new();
+    let mut unvisited = vec![(String::new(), &document)];
+    while let Some((path, part)) = unvisited.pop() {
+        let fields = part.as_object().into_iter().flatten().map(|(name, field)| (name.as_str(), field));
+        let entries = part.as_array().into_iter().flatten().map(|entry| (entry["name"].as_str().unwrap_or("*"), entry));
+        unvisited.extend(fields.chain(entries).map(|(name, inner)| (format!("{path} {name}"), inner)));
+        items.insert(path);
+    }
+    items
 }
 
 /// Waits, because some lists have rows only after a report of the agent.

@@ -33,6 +33,7 @@ pub fn three_controllers_form_a_quorum_and_give_the_same_answers(release: Releas
     let level = |members: &Value| members["feature_level"].as_u64().expect("a number");
     assert!(level(&cluster.cli.json(&["member", "list"])) >= level(&release.json("data/answers/member-list.json")));
     check_events(&cluster);
+    check_audit_log(&cluster);
     check_that_applying_changes_nothing(&cluster);
 
     // This needs every member to answer, and the leader to open every secret.
@@ -44,6 +45,7 @@ pub fn replicas_get_their_secrets_and_volumes_and_a_volume_backup_restores(relea
     let mut cluster = ReleasedCluster::from_state(release);
     cluster.start_agent();
     check_mounts(&cluster);
+    check_app_log(&cluster);
 
     cluster.cli.json(&["volume", "restore", "data", utf8(&release.path("data/volume.ext4.zst"))]);
     until_store_prints(&cluster, "print /data/row", "in the backup");
@@ -78,6 +80,22 @@ fn check_events(cluster: &ReleasedCluster) {
     let mut today = cluster.cli.json_lines(&["events"]);
     today.truncate(released.len());
     assert_eq!(changed_values("events", &released.into(), &today.into(), &[]), Vec::<String>::new());
+}
+
+fn check_audit_log(cluster: &ReleasedCluster) {
+    let Some(lines) = cluster.release.optional_text("data/audit.jsonl.zst") else { return };
+    assert_eq!(lines.lines().count(), 100);
+    let today = cluster.cli.json_lines(&["audit"]);
+    for line in lines.lines() {
+        let released: Value = serde_json::from_str(line).expect("a line is JSON");
+        assert!(today.iter().rev().any(|record| changed_values("audit", &released, record, &[]).is_empty()), "{line}");
+    }
+}
+
+fn check_app_log(cluster: &ReleasedCluster) {
+    let Some(released) = cluster.release.optional_text("data/store.log") else { return };
+    let today = text(&cluster.cli.run(&words("logs store --all --timestamps")).stdout);
+    assert!(released.contains("started") && today.starts_with(&released), "{released}\nis now\n{today}");
 }
 
 /// The digest of a spec decides whether replicas are replaced: one that changes with an upgrade would restart every app.

@@ -16,19 +16,21 @@ use super::super::support::images;
 use super::super::support::machine;
 use super::super::support::replica_processes::{Process, lives};
 use super::super::together::{set_secret, shell};
+use super::super::traffic::faults::served;
 use super::super::{app, ready, sleeper};
 use super::json::changed_fields;
 use super::{Release, utf8};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const TODAY: &str = env!("CARGO_PKG_VERSION");
 
 /// Unpacks the executable of a release into `folder`. Without it, the test ends as ignored.
 pub fn released_executable(release: Release, folder: &Path) -> PathBuf {
     let beside_repository = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/released");
     let releases = std::env::var_os("BELLOWS_RELEASED").map_or_else(beside_repository, PathBuf::from);
-    let packed = releases.join(release.0).join("bellows.zst");
+    let packed = releases.join(release.commit).join("bellows.zst");
     if !packed.exists() {
-        needs::ignore(format!("no {}/bellows.zst in ../shared/released or in $BELLOWS_RELEASED", release.0));
+        needs::ignore(format!("no {}/bellows.zst in ../shared/released or in $BELLOWS_RELEASED", release.commit));
     }
     let packed = std::fs::read(packed).expect("readable");
     let path = folder.join("bellows-released");
@@ -56,7 +58,10 @@ pub fn an_upgrade_keeps_every_process(release: Release) {
     let mut parts = ClusterProcesses::start_with(&released, 2);
     let layout = images::busybox(folder.path());
     parts.cli.json(&["image", "load", utf8(&layout), "--name", "busybox"]);
-    parts.cli.apply(&app("web", "[httpd, -f, -p, \"8080\", -h, /www]", "replicas: 5\nports: [8080]"), &["--wait"]);
+    parts.cli.apply(
+        &app("web", "[httpd, -f, -p, \"8080\", -h, /www]", "replicas: 5\nports: [8080]\nroutes: [{path: /}]"),
+        &["--wait"],
+    );
     parts.cli.apply(&sleeper("sleeper", 2), &["--wait"]);
     let has_mounts = release != Release::FIRST;
     if has_mounts {
@@ -67,14 +72,23 @@ pub fn an_upgrade_keeps_every_process(release: Release) {
     let before = processes(&parts);
     assert_eq!(before.len(), 8);
 
-    for part in ["controller", "node-1", "node-2"] {
+    assert_eq!(parts.cli.json(&["status"])["version"], release.version);
+    if release != Release::FIRST {
+        assert_eq!(parts.cli.rows(&["member", "ls"])[0]["version"], release.version);
+    }
+
+    let old = release.version;
+    for (part, versions) in [("controller", [old, old]), ("node-1", [TODAY, old]), ("node-2", [TODAY, TODAY])] {
         parts.replace(part, Path::new(BELLOWS));
         parts.until_ready(2);
         until_ready(&parts, 8);
         assert!(before.iter().all(|process| lives(*process)), "upgrading {part} ended a replica");
+        check_versions(&parts, versions);
     }
     assert_eq!(processes(&parts), before);
     check_rows(release, &parts);
+    // The networks of the adopted replicas have got the address of the ingress.
+    served(parts.ingresses[0]);
     if has_mounts {
         assert_eq!(shell(&parts.cli, "store", "cat /run/secrets/key /data/row"), "secret-saved");
     }
@@ -87,6 +101,17 @@ pub fn an_upgrade_keeps_every_process(release: Release) {
         parts.cli.json(&["rm", name, "--wait"]);
     }
     parts.end();
+}
+
+fn check_versions(parts: &ClusterProcesses, of_nodes: [&str; 2]) {
+    let nodes = parts.cli.rows(&["nodes"]);
+    assert_eq!(Vec::from_iter(nodes.iter().map(|node| node["version"].clone())), of_nodes);
+
+    // The exit code also depends on the checks of this machine.
+    let checks: Vec<Value> = serde_json::from_slice(&parts.cli.run(&["doctor"]).stdout).expect("a list");
+    let check = checks.iter().find(|check| check["check"] == "versions").expect("it is checked");
+    assert_eq!(check["result"] == "ok", of_nodes == [TODAY; 2], "{check}");
+    assert!(of_nodes.iter().all(|version| check["found"].to_string().contains(version)), "{check}");
 }
 
 /// Starts a replica with a secret and a volume.
