@@ -6,6 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bellows_image::Error as StoreError;
+use bellows_registry::blocking;
 use bellows_runtime::handle::{Error as RuntimeError, Runtime, RuntimeConfig};
 use tokio::sync::{mpsc, watch};
 
@@ -15,7 +16,6 @@ use crate::containers::{ContainerRuntime, SharedRuntime};
 use crate::data_plane::{DataPlane, DataPlaneError, Survivors};
 use crate::event::DriverEvent;
 use crate::exit_watcher::ExitWatcher;
-use crate::failure_signal::propagate_panic;
 use crate::identity::{JoinError, join};
 use crate::job_queue::JobQueue;
 use crate::journal::JournalError;
@@ -126,7 +126,8 @@ impl Agent {
         let start = move || {
             Runtime::start_with(runtime_config, call_sockets).inspect(|runtime| runtime.await_pool(MAX_POOL_WAIT))
         };
-        let runtime = propagate_panic(tokio::task::spawn_blocking(start).await)
+        let runtime = blocking(start)
+            .await
             .map_err(|source| StartError::Runtime { operation: "start", source: Box::new(source) })?;
         subnet::remember(&state_dir, subnet)?;
         crate::closed_ports::report(&config);
@@ -182,7 +183,7 @@ impl Agent {
             self;
         if replicas == ReplicaShutdown::End || is_refused {
             let data_plane = data_plane.clone();
-            propagate_panic(tokio::task::spawn_blocking(move || data_plane.stop(DRAIN_TIMEOUT)).await);
+            blocking(move || data_plane.stop(DRAIN_TIMEOUT)).await;
         }
         closing.send_replace(true);
         if sessions.await.is_err() {
@@ -214,14 +215,15 @@ impl Agent {
             drop(state_dir); // releases its lock last
             result
         };
-        propagate_panic(tokio::task::spawn_blocking(finish).await)
+        blocking(finish)
+            .await
             .map_err(|source| StartError::Runtime { operation: "shut down", source: Box::new(source) })
     }
 }
 
 async fn find_survivors(state_dir: &Arc<StateDir>) -> Result<Survivors, StateError> {
     let state_dir = state_dir.clone();
-    propagate_panic(tokio::task::spawn_blocking(move || Survivors::find(&state_dir)).await)
+    blocking(move || Survivors::find(&state_dir)).await
 }
 
 async fn wait_for_reason(reason: &mut watch::Receiver<Option<String>>) -> String {

@@ -11,6 +11,7 @@ use bellows_agent_core::{
     AgentCore, AgentCoreConfig, Input, Leadership, Record, ReplicaId, Resources, SpecDigest, units,
 };
 use bellows_ingress::LinkChecker;
+use bellows_registry::blocking;
 use bellows_runtime::handle::AdoptedContainer;
 use bellows_types::error_chain;
 use tokio::runtime::Handle;
@@ -30,7 +31,7 @@ use crate::data_plane::{DataPlane, SupervisorParts, Survivors, link_address};
 use crate::driver::{Driver, LeaderConnection, NodeInfo, VolumeWatch};
 use crate::event::DriverEvent;
 use crate::exit_watcher::ExitWatcher;
-use crate::failure_signal::{FailureSignal, propagate_panic};
+use crate::failure_signal::FailureSignal;
 use crate::health::HealthChecker;
 use crate::identity::{CERTIFICATE_FILE, NodeIdentity};
 use crate::images::Images;
@@ -106,11 +107,11 @@ impl Components {
     pub(crate) async fn start(self, survivors: Survivors) -> Result<Agent, StartError> {
         let (config, dir, containers) = (self.config.clone(), self.state_dir.clone(), self.containers.clone());
         let read = move || StoredState::read(&config, &dir, &*containers);
-        let stored = propagate_panic(tokio::task::spawn_blocking(read).await)?;
+        let stored = blocking(read).await?;
         let controllers = self.controllers.in_order();
         let is_auto = matches!(self.config.links, Links::Auto { .. });
         let find = move || if is_auto { link_address::candidates(&controllers) } else { Vec::new() };
-        let link_candidates = propagate_panic(tokio::task::spawn_blocking(find).await);
+        let link_candidates = blocking(find).await;
         let (on_listening, listening) = oneshot::channel();
         let agent = self.start_with(stored, IngressStart { survivors, link_candidates }, on_listening)?;
         if listening.await.is_err() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bellows_agent_core::input::SwapOutResult;
 use bellows_agent_core::{Bytes, ReplicaId};
+use bellows_registry::blocking;
 use bellows_runtime::handle::{Error, SwapOutOptions};
 use bellows_types::app::{StandbyMode, WarmUpRequest};
 use bellows_types::error_chain;
@@ -61,7 +62,7 @@ impl SwapOuts {
                 turn = turns.acquire() => turn.ok()?,
                 () = task.cancelled() => return None,
             };
-            propagate_panic(tokio::task::spawn_blocking(move || task.run()).await)
+            blocking(move || task.run()).await
         }
     }
 

@@ -9,6 +9,7 @@ use bellows_core::model::group::GroupState;
 use bellows_registry::blocking;
 use bellows_types::error_chain;
 use bellows_types::units::Millis;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic_health::ServingStatus;
@@ -47,7 +48,12 @@ pub struct Controller {
 
 impl Controller {
     /// Opens the state directory and starts the servers. A single controller returns when it leads. One of several does not wait for the others.
-    pub async fn start(config: ControllerConfig) -> Result<Self, StartError> {
+    pub fn start(config: ControllerConfig) -> LocalBoxFuture<'static, Result<Self, StartError>> {
+        // An `async fn` is compiled again in each crate that calls it, with all the tasks that it spawns.
+        Box::pin(Self::start_tasks(config))
+    }
+
+    async fn start_tasks(config: ControllerConfig) -> Result<Self, StartError> {
         // rustls uses the process's default provider. An error means that it is already set.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let (stop, stopped) = watch::channel(false);
@@ -114,6 +120,10 @@ impl Controller {
 
     /// Runs a task until the controller stops.
     fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    fn spawn_boxed(&mut self, task: BoxFuture<'static, ()>) {
         let stopped = until_stopped(self.stop.subscribe());
         self.servers.spawn(async move {
             tokio::select! {

@@ -1,3 +1,4 @@
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -6,6 +7,7 @@ use bellows_core::input::{Input, Request, Requester};
 use bellows_core::model::command::Outcome;
 use bellows_member::MemberId;
 use bellows_types::{Fence, NodeId};
+use futures_util::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tonic::Status;
 
@@ -20,6 +22,8 @@ pub(crate) struct KnownLeader {
     pub(crate) is_own: bool,
     pub(crate) fence: Fence,
 }
+
+type AnyAnswer = Box<dyn Any + Send>;
 
 /// Sends messages to the driver. Every call fails after the driver has stopped.
 #[derive(Clone)]
@@ -59,8 +63,14 @@ impl Handle {
         &self,
         read: impl FnOnce(&Core) -> T + Send + 'static,
     ) -> Result<T, Status> {
+        let answer = self.read_any(Box::new(|core| Box::new(read(core)))).await?;
+        Ok(*answer.downcast().expect("`read` returns this type"))
+    }
+
+    /// With trait objects, all readers share one copy of the code for the channel and the timeout.
+    fn read_any(&self, read: Box<dyn FnOnce(&Core) -> AnyAnswer + Send>) -> BoxFuture<'_, Result<AnyAnswer, Status>> {
         // The caller may have disconnected.
-        self.query(|reply| Query::Read(Box::new(move |core| drop(reply.send(Ok(read(core))))))).await
+        Box::pin(self.query(|reply| Query::Read(Box::new(move |core| drop(reply.send(Ok(read(core))))))))
     }
 
     /// As [`Self::read`], but waits as long as the stored log takes to apply.

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::block::{Block, Field, Problems};
 use super::print::{self, BlockStyle};
@@ -181,27 +181,41 @@ impl<T: Clone + Default + 'static> BlockFormat<T> {
 
     fn print(&self, parsed: &mut T) -> String {
         let order = (self.print_order)(parsed);
-        let mut fields: Vec<&FieldOutput<T>> = self.fields.iter().collect();
-        let rank = |field: &FieldOutput<T>| order.iter().position(|name| *name == field.name);
-        let mut ordered: Vec<_> = fields.iter().copied().filter(|field| rank(field).is_some()).collect();
-        ordered.sort_by_key(|field| rank(field));
-        for (slot, field) in fields.iter_mut().filter(|field| rank(field).is_some()).zip(ordered) {
-            *slot = field;
-        }
-        print::block(self.style, fields.into_iter().map(|field| (field.name, (field.print)(parsed))))
+        let fields = self.fields.iter().map(|field| (field.name, (field.print)(parsed))).collect();
+        print_in_order(self.style, fields, &order)
     }
 
     fn schema(&self) -> Value {
-        let properties: Map<_, _> =
-            self.fields.iter().map(|field| (field.name.to_owned(), field.schema.get())).collect();
-        let required: Vec<_> = self.fields.iter().filter(|field| field.is_required).map(|field| field.name).collect();
-        let mut schema = json!({ "type": "object", "additionalProperties": false });
-        schema["properties"] = properties.into();
-        if !required.is_empty() {
-            schema["required"] = required.into();
-        }
-        schema
+        object_schema(&mut self.fields.iter().map(|field| (field.name, field.is_required, field.schema.get())))
     }
+}
+
+// The next two functions are not generic, because each type of block would get its own copy of a sorting algorithm.
+
+/// Prints names and values. See [`BlockFormat::print_order`].
+fn print_in_order(style: BlockStyle, mut fields: Vec<(&str, String)>, order: &[&str]) -> String {
+    let rank = |(name, _): &(&str, String)| order.iter().position(|ordered| ordered == name);
+    let positions: Vec<usize> = (0..fields.len()).filter(|at| rank(&fields[*at]).is_some()).collect();
+    let mut ordered: Vec<_> = positions.iter().map(|at| std::mem::take(&mut fields[*at])).collect();
+    ordered.sort_by_key(rank);
+    for (at, field) in positions.into_iter().zip(ordered) {
+        fields[at] = field;
+    }
+    print::block(style, fields)
+}
+
+/// Takes each field's name, whether it is required, and its schema.
+fn object_schema(fields: &mut dyn Iterator<Item = (&str, bool, Value)>) -> Value {
+    let mut schema = json!({ "type": "object", "additionalProperties": false, "properties": {} });
+    let mut required = Vec::new();
+    for (name, is_required, field) in fields {
+        schema["properties"][name] = field;
+        required.extend(is_required.then_some(name));
+    }
+    if !required.is_empty() {
+        schema["required"] = required.into();
+    }
+    schema
 }
 
 /// A field that [`Self::describe`] adds to its block.

@@ -1,5 +1,6 @@
 //! Writes a blob from an asynchronous source into the store, with bounded memory.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -43,6 +44,12 @@ where
 
 /// Runs disk work outside the asynchronous threads.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    // With trait objects, all callers share one copy of tokio's code for tasks.
+    let result = run_blocking(Box::new(|| Box::new(work()))).await;
+    *result.downcast().expect("the work returns this type")
+}
+
+async fn run_blocking(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> Box<dyn Any + Send> {
     match tokio::task::spawn_blocking(work).await.map_err(|error| error.try_into_panic()) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
