@@ -1,5 +1,6 @@
-//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [data|traffic] [standby] [log]` runs the seeds FIRST..END, optionally
-//! with an injected bug or another workload, and prints the event log of each seed on request.
+//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [scaling|data|traffic] [standby] [log]` runs the seeds FIRST..END, optionally
+//! with an injected bug or a single workload, and prints the event log of each seed on request.
+//! Without arguments it runs ten seeds of all workloads, as `cargo test-core` does.
 
 use bellows_sim::chaos::{self, ChaosOptions, InjectedBug, SimulatedWorkload};
 
@@ -10,10 +11,11 @@ fn main() {
     let named = |bug: &&InjectedBug| words.iter().any(|word| *word == format!("{bug:?}"));
     let injected_bug = InjectedBug::ALL.iter().find(named).copied().unwrap_or_default();
     let keep_event_log = words.iter().any(|word| word == "log");
-    let workload = match words.iter().map(String::as_str).find(|word| matches!(*word, "data" | "traffic")) {
+    let workload = match words.iter().map(String::as_str).find(|word| matches!(*word, "scaling" | "data" | "traffic")) {
         Some("data") => SimulatedWorkload::Data,
-        Some(_) => SimulatedWorkload::Traffic,
-        None => SimulatedWorkload::Scaling,
+        Some("traffic") => SimulatedWorkload::Traffic,
+        Some(_) => SimulatedWorkload::Scaling,
+        None => SimulatedWorkload::All,
     };
     let standby = words.iter().any(|word| word == "standby");
     let options = ChaosOptions { workload, standby, injected_bug, keep_event_log, ..ChaosOptions::default() };

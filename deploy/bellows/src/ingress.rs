@@ -6,7 +6,7 @@ use bellows_agent::IngressCommand;
 use bellows_ingress::process::IngressProcessError;
 use bellows_types::error_chain;
 
-use crate::{execution, logging};
+use crate::logging;
 
 /// Starts the ingress from the running executable, even after an upgrade has replaced the file.
 pub fn command() -> IngressCommand {
@@ -16,7 +16,6 @@ pub fn command() -> IngressCommand {
 /// Calls `run` with the user id that follows the command.
 pub fn main(run: fn(u32) -> Result<(), IngressProcessError>) -> ExitCode {
     logging::start();
-    execution::exit_on_panic();
     let user = std::env::args_os().nth(2).and_then(|id| id.to_str()?.parse().ok());
     match user.filter(|id| (1..u32::MAX).contains(id)).map(run) {
         Some(Ok(())) => return ExitCode::SUCCESS,

@@ -33,6 +33,7 @@ use bellows_runtime::handle::LauncherCommand;
 const DEMO: &str = "demo-app";
 
 fn main() -> ExitCode {
+    execution::exit_on_panic();
     let args: Vec<OsString> = std::env::args_os().collect();
     if let Some(first) = verbs::oci::begins(&args) {
         return verbs::oci::main(&args[first..]);

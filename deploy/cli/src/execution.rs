@@ -1,6 +1,6 @@
 //! How commands run. Each creates its async runtime only if it needs one: commands that fork must not have threads.
 
-use std::future::Future;
+use std::pin::{Pin, pin};
 
 use crate::failure::Failure;
 
@@ -16,12 +16,20 @@ pub fn require_root(command: &str) -> Result<(), Failure> {
 
 /// Runs a client command on one thread, which starts faster.
 pub fn client<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    run_client(pin!(command))
+}
+
+/// Takes a trait object, because each type of future would get its own copy of tokio's event loops.
+fn run_client<T>(command: Pin<&mut dyn Future<Output = Result<T, Failure>>>) -> Result<T, Failure> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(no_runtime)?.block_on(command)
 }
 
 /// Runs a server command with a thread for each CPU.
 pub fn server(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    exit_on_panic();
+    run_server(pin!(command))
+}
+
+fn run_server(command: Pin<&mut dyn Future<Output = Result<(), Failure>>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(no_runtime)?;
     let result = runtime.block_on(command);
     // The process exits now. Dropping the runtime would make other threads panic if the shutdown was aborted.
@@ -30,6 +38,8 @@ pub fn server(command: impl Future<Output = Result<(), Failure>>) -> Result<(), 
 }
 
 /// A server that has lost a thread keeps running without doing all its work. Ending the process lets systemd restart it; replicas keep running.
+///
+/// Release builds do not unwind. Without this they would end with SIGABRT, and might dump their secrets into a core file.
 pub fn exit_on_panic() {
     const EXIT_CODE: i32 = 101;
     let print = std::panic::take_hook();

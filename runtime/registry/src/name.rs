@@ -1,6 +1,6 @@
 //! Image names, read as Docker reads them.
 
-use oci_client::Reference;
+use oci_spec::distribution::Reference;
 
 use crate::error::RegistryError;
 
