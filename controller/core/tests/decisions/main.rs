@@ -36,6 +36,7 @@ mod rollback_after;
 mod room;
 mod scenarios;
 mod schedules;
+mod shared_routes;
 mod stalls;
 mod standby;
 mod status;

@@ -12,6 +12,8 @@ pub struct Source {
     pub text: String,
     pub file: syn::File,
     tests: Vec<RangeInclusive<usize>>,
+    /// The numbers of the lines that are neither blank nor comments.
+    code: BTreeSet<usize>,
 }
 
 impl Source {
@@ -22,7 +24,10 @@ impl Source {
             found.lines.push(1..=usize::MAX);
         }
         found.visit_file(&file);
-        Self { path: path.to_owned(), text, file, tests: found.lines }
+        let numbered = text.lines().map(str::trim).zip(1..);
+        let code =
+            numbered.filter(|(text, _)| !text.is_empty() && !text.starts_with("//")).map(|(_, line)| line).collect();
+        Self { path: path.to_owned(), text, file, tests: found.lines, code }
     }
 
     pub fn read(path: &Path) -> Self {
@@ -41,9 +46,7 @@ impl Source {
     }
 
     pub fn production_lines(&self, lines: RangeInclusive<usize>) -> usize {
-        let numbered = self.text.lines().enumerate().map(|(index, text)| (index + 1, text.trim()));
-        let code = numbered.filter(|(_, text)| !text.is_empty() && !text.starts_with("//"));
-        code.filter(|(line, _)| lines.contains(line) && !self.in_tests(*line)).count()
+        self.code.range(lines).filter(|line| !self.in_tests(**line)).count()
     }
 }
 

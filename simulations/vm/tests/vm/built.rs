@@ -24,8 +24,19 @@ struct BuiltExecutable {
 }
 
 impl BuiltPackage {
-    /// Asks cargo for the current files. After `cargo test --workspace` it builds nothing.
     pub fn of(package: &str) -> Self {
+        // `deploy/run-tests` has cargo's answer already. Asking again would wait for any other cargo, such as clippy.
+        let text = match env::var_os("BELLOWS_BUILD_MESSAGES") {
+            Some(path) => std::fs::read_to_string(path).expect("`deploy/test` has written it"),
+            None => Self::ask_cargo(),
+        };
+        let messages = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let own = messages.filter(|message| message["package_id"].as_str().and_then(package_name) == Some(package));
+        Self { executables: own.filter_map(executable).collect() }
+    }
+
+    /// After `cargo test --workspace` it builds nothing.
+    fn ask_cargo() -> String {
         let mut cargo = Command::new(env!("CARGO"));
         // With a selection of tests, dependencies would get other settings and be compiled again.
         cargo.args(["test", "--workspace", "--no-run", "--quiet", "--message-format=json", "--locked", "--offline"]);
@@ -37,9 +48,7 @@ impl BuiltPackage {
         let reported = cargo.current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo runs: it runs this test");
         let text = String::from_utf8_lossy(&reported.stdout);
         assert!(reported.status.success(), "{text}\n{}", String::from_utf8_lossy(&reported.stderr));
-        let messages = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let own = messages.filter(|message| message["package_id"].as_str().and_then(package_name) == Some(package));
-        Self { executables: own.filter_map(executable).collect() }
+        text.into_owned()
     }
 
     pub fn test(&self, name: &str) -> &Path {

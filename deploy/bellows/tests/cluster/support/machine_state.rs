@@ -118,8 +118,9 @@ fn cgroups(tag: &str) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
     let mut folders = vec![PathBuf::from("/sys/fs/cgroup")];
     while let Some(folder) = folders.pop() {
-        let below = entries(&folder).into_iter().filter(|path| path.is_dir() && !path.is_symlink());
-        folders.extend(below);
+        // The listing has the types. A `stat` of each file would make the kernel create an inode for it.
+        let below = fs::read_dir(&folder).into_iter().flatten().flatten();
+        folders.extend(below.filter(|one| one.file_type().is_ok_and(|kind| kind.is_dir())).map(|one| one.path()));
         if folder.to_string_lossy().contains(tag) {
             found.insert(folder);
         }
