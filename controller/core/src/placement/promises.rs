@@ -75,7 +75,7 @@ fn nodes_kept_for_others<'a>(view: &'a ClusterView<'_>, app: AppId) -> impl Iter
 }
 
 /// Also true while [`kept_on`] is zero because of the app's own kept room, which it can use up while it is planned.
-fn is_kept_for_others(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
+pub fn is_kept_for_others(view: &ClusterView<'_>, node: NodeId, app: AppId) -> bool {
     let mut others =
         view.state.kept.on(node).filter(|(other, amount)| *other != app && amount.lacking != Resources::default());
     others.any(|(other, _)| view.priority(other) >= view.priority(app))

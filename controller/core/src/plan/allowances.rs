@@ -16,7 +16,7 @@ use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::App;
 use crate::placement::filters::out_of_service;
 use crate::placement::own_room::list_for_agent;
-use crate::placement::promises::is_promised;
+use crate::placement::promises::{has_apps_ahead, is_kept_for_others, is_promised};
 use crate::placement::rank::rank;
 use crate::state::allowance::{Allowance, GrantedAllowance};
 use crate::state::node::NodeStatus;
@@ -73,13 +73,17 @@ fn may_order(view: &ClusterView<'_>, granted: &GrantedAllowance) -> bool {
     let is_good_node = spec.spread.is_none() && !status.is_overloaded(status.load()) && status.distrust() == 0;
     // The agent waits for the image, and a node that has it is faster.
     let image_holder = view.state.images.holders(&spec.image_digest, node).next();
+    // An agent knows kept room, but no promises. An order to another node would start a second replica.
+    let starts_anyway = holds_requests(view, granted)
+        && granted.withdrawn_in.is_none()
+        && !is_kept_for_others(view, node, allowance.app);
     (is_good_node || holds_requests(view, granted))
         && allowance.id.fence == view.state.fence
         && allowance.revision == declared.serving().number
         && image_holder.is_none_or(|first| first == node)
         && view.replicas_on(allowance.app, node) == 0
         && has_room(view, node, spec)
-        && !is_promised(view, node, allowance.app)
+        && (starts_anyway || !is_promised(view, node, allowance.app))
         && !view.state.awaiting_claims.contains_key(&node)
 }
 
@@ -224,6 +228,7 @@ fn nodes_to_allow(view: &ClusterView<'_>, app: AppId) -> Vec<NodeId> {
         out_of_service(view, *node, spec).is_none()
             && view.state.node(*node).is_some_and(|status| spec.resources.fits(&status.facts.capacity))
             && !is_other_node_better(*node)
+            && (has_allowance(*node) || !has_apps_ahead(view, *node, app))
             && !status.backoff.is_full(*node, view.now)
             && status.backoff.distrust(*node, view.now) == 0
     };
