@@ -62,9 +62,19 @@ fn the_parked_replica_serves_again_when_no_app_waits_for_it() {
     let (mut cluster, shop) = filled_by_busy_app(0);
     let before = cluster.running(shop);
     let blog = request_blog(&mut cluster);
-    cluster.hold(NODE, blog, 0, 3);
+    cluster.hold(NODE, blog, 0, 0);
     cluster.run(Millis(12 * DRAIN_DEADLINE.0));
     assert_eq!((parked(&cluster), cluster.running(shop)), (0, before));
+}
+
+#[test]
+fn it_takes_a_replica_that_becomes_idle_before_the_parked_one() {
+    let (mut cluster, shop) = filled_by_busy_app(0);
+    let blog = request_blog(&mut cluster);
+    cluster.hold(NODE, shop, 0, 0);
+    cluster.set_in_flight(0, |replica| !replica.report.parked);
+    cluster.run(Millis(6_000));
+    assert_ne!(counts(&cluster, [blog]), [0]);
 }
 
 #[test]

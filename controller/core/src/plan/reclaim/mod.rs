@@ -32,6 +32,7 @@ use crate::placement::promises::{
 use crate::placement::spread::SpreadState;
 use crate::placement::succession::beside_predecessor;
 use crate::state::app::AppStatus;
+use crate::state::promises::RoomPromise;
 use crate::state::replica::{Replica, RetirementCause};
 use candidates::{Victim, VictimKind};
 pub use candidates::{is_start_hopeless, is_yielding};
@@ -152,8 +153,11 @@ fn claim_of(view: &ClusterView<'_>, app: AppId) -> Option<RoomClaim> {
 
 /// Returns whether an app waits for a preempted replica and may cut its work.
 pub fn may_be_cut(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    let mut waiting = view.state.promised.on(replica.node).filter_map(|promise| claim_of(view, promise.app));
-    waiting.any(|claim| claim.may_cut(view.priority(replica.app)))
+    let priority = view.priority(replica.app);
+    // The first condition spares `claim_of`, which visits all replicas of the app.
+    view.state.promised.on(replica.node).any(|RoomPromise { app, .. }| {
+        view.priority(*app) > priority || claim_of(view, *app).is_some_and(|claim| claim.may_cut(priority))
+    })
 }
 
 /// Counts the replicas that an operator's drain will end. A pool ends its own drain when room is missing.

@@ -32,7 +32,7 @@ pub(super) struct Reclaimable {
     spare: BTreeMap<AppId, Spare>,
     /// Room on the nodes where replicas are about to end, less what was given to claims.
     coming: BTreeMap<NodeId, Resources>,
-    /// Room of standby replicas that are slow to stop. A claim waits for it unless unused replicas make room sooner.
+    /// Room of replicas that are slow to stop. A claim waits for it unless unused replicas make room sooner.
     coming_late: BTreeMap<NodeId, Resources>,
     /// An upper bound of the room on each node with victims. With it, a claim that cannot be met does not search all victims.
     most_room: BTreeMap<NodeId, Resources>,
@@ -168,8 +168,9 @@ impl Reclaimable {
         };
         let late: Vec<(NodeId, Resources)> = self.coming_late.iter().filter_map(could_help).collect();
         // A further standby replica would stop only after the slow one, and a working one need not end at all.
+        let is_sooner = |kind| !matches!(kind, VictimKind::Standby | VictimKind::Working | VictimKind::Stalled);
         if !late.is_empty()
-            && let Some(victims) = self.take_unused(view, claim, need, &suits)
+            && let Some(victims) = self.take_of_kinds(view, claim, need, &suits, is_sooner)
         {
             return Some(victims);
         }
