@@ -9,4 +9,4 @@ mod support;
 mod real_containers;
 mod volume_calls;
 
-bellows_testkit::main!(tests_per_cpu = 2);
+bellows_testkit::main!();

@@ -191,13 +191,18 @@ fn a_container_is_killed_instead_of_swapped() {
     let mut spec = node.spec("swapper", &["/bin/payload", "sleep"]);
     let pid = runtime.launch(&spec).expect("launched").pid;
     let own = control_file(pid, "memory", "memory.swappiness", "memory.swap.max");
-    end(&runtime, &spec);
-    let _swap = SwapFile::add(64);
-    let exit = |spec: &ContainerSpec| {
-        runtime.launch(spec).expect("launched");
-        let exit = runtime.reap(&spec.id).expect("reaped").exit;
+    // Only a restart is sure to get the same cgroup.
+    let reap = |spec: &ContainerSpec| {
+        let exit = runtime.reap_and_keep_files(&spec.id, "swapper").expect("reaped").exit;
         runtime.forget(&spec.id).expect("forgotten");
         exit
+    };
+    runtime.kill(&spec.id).expect("killed");
+    reap(&spec);
+    let _swap = SwapFile::add(64);
+    let exit = |spec: &ContainerSpec| {
+        runtime.launch_or_restart(spec, "swapper").expect("launched");
+        reap(spec)
     };
     spec.args = ["/bin/payload", "memory", "48"].map(str::to_owned).to_vec();
     spec.limits.memory_bytes = 24 * MIB;

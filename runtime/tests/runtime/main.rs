@@ -1,4 +1,6 @@
 //! Tests with real containers. They are one program, which links once and runs them side by side.
+//!
+//! A test that mounts on the host must run alone, because the others count those mounts.
 
 #[macro_use]
 extern crate bellows_testkit;
@@ -30,4 +32,4 @@ mod standby;
 mod volume_files;
 mod volume_hosts;
 
-bellows_testkit::main!(tests_per_cpu = 2);
+bellows_testkit::main!();

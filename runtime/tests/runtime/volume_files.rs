@@ -100,7 +100,7 @@ fn may_grow_online() -> bool {
     u64::from_str_radix(mask.trim(), 16).expect("a number") >> CAP_SYS_RESOURCE & 1 == 1
 }
 
-#[test]
+#[test(alone)]
 fn a_mounted_volume_grows_or_stays_as_it_is() {
     let test = TestVolume::formatted(32 * MIB);
     let mount = test.mount();
@@ -118,7 +118,7 @@ fn a_mounted_volume_grows_or_stays_as_it_is() {
     test.assert_allocated();
 }
 
-#[test]
+#[test(alone)]
 fn an_interrupted_growth_does_not_count_and_is_completed() {
     let test = TestVolume::formatted(32 * MIB);
     // ext4 cannot use the last megabyte of the second size.
@@ -134,7 +134,7 @@ fn an_interrupted_growth_does_not_count_and_is_completed() {
     test.assert_sound();
 }
 
-#[test]
+#[test(alone)]
 fn a_volume_without_a_free_inode_is_repaired_and_grows() {
     let test = TestVolume::formatted(8 * MIB);
     let mount = test.mount();
@@ -148,7 +148,7 @@ fn a_volume_without_a_free_inode_is_repaired_and_grows() {
     volume.check().and_then(|()| volume.grow(200 * MIB)).expect("it grows");
 }
 
-#[test]
+#[test(alone)]
 fn the_used_blocks_of_a_frozen_volume_are_a_sound_copy() {
     let (test, copy) = (TestVolume::formatted(400 * MIB), TestVolume::allocated(400 * MIB));
     let mount = test.mount();
@@ -170,7 +170,7 @@ fn the_used_blocks_of_a_frozen_volume_are_a_sound_copy() {
     assert_eq!(volume::inspect(&test.path).expect("it is readable").usage, live, "the same without a mount");
 }
 
-#[test]
+#[test(alone)]
 fn the_kernel_does_not_initialise_the_inode_tables_of_a_released_volume() {
     let test = TestVolume::allocated(64 * MIB);
     let mut mkfs = Command::new(needs::program("mkfs.ext4"));
@@ -191,7 +191,7 @@ fn the_kernel_does_not_initialise_the_inode_tables_of_a_released_volume() {
 }
 
 /// The kernel changes to this layout when a volume grows a thousandfold.
-#[test]
+#[test(alone)]
 fn the_used_blocks_are_found_with_descriptors_in_meta_groups() {
     let (test, copy) = (TestVolume::allocated(MIB), TestVolume::allocated(MIB));
     for sparse in [&test, &copy] {
@@ -216,7 +216,7 @@ fn the_used_blocks_are_found_with_descriptors_in_meta_groups() {
     }
 }
 
-#[test]
+#[test(alone)]
 fn an_error_of_a_mounted_volume_is_seen_and_repaired() {
     let test = TestVolume::allocated(16 * MIB);
     let mut mkfs = Command::new(needs::program("mkfs.ext4"));

@@ -48,7 +48,7 @@ fn formatted(dir: &Path) -> PathBuf {
     path
 }
 
-#[test]
+#[test(alone)]
 fn a_full_btrfs_disk_takes_a_second_write_of_each_block() {
     needs::root();
     if !fs::read_to_string("/proc/filesystems").expect("procfs").contains("btrfs") {
@@ -65,7 +65,7 @@ fn a_full_btrfs_disk_takes_a_second_write_of_each_block() {
     write_all(2).expect("the second write fits");
 }
 
-#[test]
+#[test(alone)]
 fn a_new_volume_has_only_features_that_old_programs_know() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = formatted(dir.path());
@@ -75,7 +75,7 @@ fn a_new_volume_has_only_features_that_old_programs_know() {
     assert!(!features.contains("orphan_file") && !features.contains("metadata_csum_seed"), "{features}");
 }
 
-#[test]
+#[test(alone)]
 fn an_unknown_feature_is_not_reported_as_damage() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = formatted(dir.path());

@@ -33,7 +33,7 @@ fn the_printed_commands_wake_the_demo_and_show_it_grow_and_return_to_zero() {
     BusyboxCluster { dev, state }.end();
 }
 
-#[test]
+#[test(alone)]
 fn a_cpu_policy_grows_the_app_and_shrinks_it_again() {
     machine(&[]);
     let state = tempfile::tempdir().expect("a temporary folder");
