@@ -26,7 +26,8 @@ pub struct AgentCoreConfig {
     /// After this many consecutive crashes the replica is terminated. 200 + 400 + 800 + 1,600 ms: five attempts take 3 s
     /// and their own running time.
     pub max_crashes: u32,
-    /// An attempt that ran this long resets the count of crashes, if it became ready and did not fill its writable layer.
+    /// An attempt that ran this long resets the count of crashes, if it became ready and did not fill its writable
+    /// layer.
     pub stable_after: Millis,
     /// Terminated replicas that are remembered after a leader acknowledged them, so that the next leader can explain them.
     /// 64 at some 500 bytes are 32 KiB of a hello. From 10,000 nodes that is 320 MB during a change of leader, of which

@@ -222,7 +222,8 @@ impl AgentCore {
     fn crashed(&mut self, now: Timestamp, id: ReplicaId, exit: ExitStatus, description: String) {
         let (stable_after, max_crashes) = (self.config.stable_after, self.config.max_crashes);
         let Some(replica) = self.replicas.get_mut(&id) else { return };
-        // The next attempt inherits a stale lock file or a full layer. However slowly these make it fail, only a new replica helps.
+        // The next attempt inherits a stale lock file or a full layer. However slowly these make it fail, only a new
+        // replica helps.
         let observed = &replica.observed;
         let has_worked = observed.was_ready && observed.filled_scratch_in != Some(observed.attempt);
         let was_stable = has_worked && replica.has_process() && now - observed.started_at >= stable_after;

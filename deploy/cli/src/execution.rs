@@ -39,7 +39,8 @@ fn run_server(command: Pin<&mut dyn Future<Output = Result<(), Failure>>>) -> Re
 
 /// A server that has lost a thread keeps running without doing all its work. Ending the process lets systemd restart it; replicas keep running.
 ///
-/// Release builds do not unwind. Without this they would end with SIGABRT, and might dump their secrets into a core file.
+/// Release builds do not unwind. Without this they would end with SIGABRT, and might dump their secrets into a core
+/// file.
 pub fn exit_on_panic() {
     const EXIT_CODE: i32 = 101;
     let print = std::panic::take_hook();

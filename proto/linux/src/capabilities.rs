@@ -18,8 +18,8 @@ pub const DEFAULT_NAMES: [(&str, u8); 14] = [
     ("setfcap", 31),
 ];
 
-/// Capabilities that an administrator can grant beyond the default set. Inside a container's user namespace, each of them affects only what belongs to
-/// that container.
+/// Capabilities that an administrator can grant beyond the default set. Inside a container's user namespace, each of
+/// them affects only what belongs to that container.
 pub const GRANTABLE: [(&str, u8); 8] = [
     ("linux_immutable", 9),
     ("net_broadcast", 11),

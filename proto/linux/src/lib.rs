@@ -1,4 +1,5 @@
-//! The capabilities, system calls, ulimits and sysctls that an app file can name. The parser and the runtime share them.
+//! The capabilities, system calls, ulimits and sysctls that an app file can name. The parser and the runtime share
+//! them.
 //!
 //! An app can drop default capabilities and deny default system calls. An administrator can allow "grantable" ones.
 

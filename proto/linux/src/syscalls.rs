@@ -43,8 +43,8 @@ pub const X86_64_ONLY: &str = "
 /// Allowed with some arguments only.
 pub const CONDITIONAL: &str = "clone socket personality";
 
-/// System calls that an administrator can allow beyond the default. Excluded for good: those that mount, load modules or programs into the kernel, boot
-/// another kernel, open files by handle or create namespaces.
+/// System calls that an administrator can allow beyond the default. Excluded for good: those that mount, load modules
+/// or programs into the kernel, boot another kernel, open files by handle or create namespaces.
 pub const GRANTABLE: [&str; 15] = [
     "add_key",
     "fanotify_init",
@@ -63,7 +63,8 @@ pub const GRANTABLE: [&str; 15] = [
     "userfaultfd",
 ];
 
-/// System calls that cannot be denied. Without them the init process would never exit, or loop, and its launcher would wait for it.
+/// System calls that cannot be denied. Without them the init process would never exit, or loop, and its launcher would
+/// wait for it.
 pub const REQUIRED: [&str; 9] =
     ["dup3", "execveat", "exit", "exit_group", "fcntl", "ppoll", "pwrite64", "signalfd4", "wait4"];
 

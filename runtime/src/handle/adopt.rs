@@ -272,7 +272,8 @@ fn try_adopt(
     adopt_running(table, slot, record, pidfd, dir.clone(), file).map(Some)
 }
 
-/// Returns the init with its network and mount namespaces. `None` if it has ended since: an exiting process loses its namespaces first.
+/// Returns the init with its network and mount namespaces. `None` if it has ended since: an exiting process loses its
+/// namespaces first.
 fn init_and_namespaces(pid: u32, init: Option<OwnedFd>) -> Result<Option<(OwnedFd, [OwnedFd; 2])>, Error> {
     let Some(init) = init else { return Ok(None) };
     let open = |kind| File::open(format!("/proc/{pid}/ns/{kind}")).map(OwnedFd::from);

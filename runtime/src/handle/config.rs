@@ -21,7 +21,8 @@ impl LauncherCommand {
     /// The first argument with which an executable must call [`crate::launch::launcher_main`].
     pub const SUBCOMMAND: &str = "runtime-launcher";
 
-    /// Uses the running executable, even after an upgrade has replaced the file: each version understands only its own launchers.
+    /// Uses the running executable, even after an upgrade has replaced the file: each version understands only its own
+    /// launchers.
     pub fn of_this_executable() -> Self {
         Self { program: "/proc/self/exe".into(), args: vec![Self::SUBCOMMAND.into()] }
     }

@@ -15,7 +15,8 @@ impl Runtime {
     pub fn reap_and_keep_files(&self, id: &ContainerId, key: &str) -> Result<EndedContainer, Error> {
         let (termination, freed) = self.containers.reap(id)?;
         if let Some((mut slot, tenant)) = freed {
-            // A volume can be repaired or moved only when it is unmounted. Other mounts can wait, which makes a stop faster.
+            // A volume can be repaired or moved only when it is unmounted. Other mounts can wait, which makes a stop
+            // faster.
             if slot.may_have_volumes
                 && let Err(error) = self.keep_only_root(&mut slot)
             {
@@ -26,7 +27,8 @@ impl Runtime {
         Ok(termination)
     }
 
-    /// As [`Self::launch`], but with the files that are kept under `key`, if any. `spec` must name the same image and tenant.
+    /// As [`Self::launch`], but with the files that are kept under `key`, if any. `spec` must name the same image and
+    /// tenant.
     ///
     /// The files stay kept after every error but [`Error::Restart`].
     pub fn launch_or_restart(&self, spec: &ContainerSpec, key: &str) -> Result<RunningContainer, Error> {

@@ -138,7 +138,8 @@ fn retiring_the_newest_is_found() {
     is_found(InjectedBug::RetireNewest, 8, &[14]);
 }
 
-/// In the first three, a release waited for ever for a node that was not heard. In the next three, a stall lasts beyond the end of the faults.
+/// In the first three, a release waited for ever for a node that was not heard. In the next three, a stall lasts beyond
+/// the end of the faults.
 #[test]
 fn seeds_that_once_failed() {
     for seed in [437, 686, 858, 532, 3676, 4145, 256, 467] {

@@ -84,7 +84,8 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
                 node_changed(ctx, *node);
             }
         }),
-        // There is no operation below feature level `OPERATIONS`, and none if the secret had no app when the request arrived.
+        // There is no operation below feature level `OPERATIONS`, and none if the secret had no app when the request
+        // arrived.
         Change::SetSecret { key, value: Some(_) } => {
             for release in secret_rollout::releases(&ctx.view(), key) {
                 trial::before_change(ctx, &release);

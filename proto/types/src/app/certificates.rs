@@ -113,7 +113,8 @@ impl Route {
 }
 
 impl AppSpec {
-    /// Returns whether the cluster provides a certificate for one of its routes. That needs feature level `CERTIFICATES`.
+    /// Returns whether the cluster provides a certificate for one of its routes. That needs feature level
+    /// `CERTIFICATES`.
     pub fn has_route_certificates(&self) -> bool {
         self.traffic.routes.iter().any(|route| route.certificate.is_some())
     }

@@ -151,7 +151,8 @@ impl AppSpec {
             || counts_requests && self.traffic.routes.is_empty()
     }
 
-    /// Returns whether controllers below feature level `AUTO_DEFAULTS` would lose something that the app file says. Defaults do not count.
+    /// Returns whether controllers below feature level `AUTO_DEFAULTS` would lose something that the app file says.
+    /// Defaults do not count.
     pub fn needs_auto_defaults_level(&self) -> bool {
         matches!(&self.scale, Scale::Auto(bounds) if bounds.auto_idle_grace)
     }

@@ -46,7 +46,8 @@ impl SlotFactory {
         self.make_around(number, network)
     }
 
-    /// Makes the slot of a container that outlived its runtime, around its namespaces. Its sysctls and mounts are unknown.
+    /// Makes the slot of a container that outlived its runtime, around its namespaces. Its sysctls and mounts are
+    /// unknown.
     pub fn adopt(&self, number: u32, network: OwnedFd, mounts: OwnedFd) -> Result<Slot, SlotError> {
         let network = self.networks.adopt(self.subnet.address(number).ok_or(self.no_address())?, network)?;
         let mounts = Some(RetainedMounts::Namespace(mounts));

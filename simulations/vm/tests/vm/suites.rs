@@ -1,7 +1,8 @@
 //! Runs the runtime's tests with Debian 12's kernel and cgroup v2 only, in an emulated machine.
 //!
-//! To add a module of `runtime/tests/runtime`, add its name to [`SHORT_SUITES`] or [`LONG_SUITES`]. The tests see the variable [`INSIDE`]: it permits tests that could harm their
-//! machine, and extends timeouts, because system calls take ten times as long.
+//! To add a module of `runtime/tests/runtime`, add its name to [`SHORT_SUITES`] or [`LONG_SUITES`]. The tests see the
+//! variable [`INSIDE`]: it permits tests that could harm their machine, and extends timeouts, because system calls take
+//! ten times as long.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,8 +11,8 @@ use crate::built::{BuiltPackage, guest, packed};
 use bellows_testkit::needs;
 use bellows_vm::{Guest, GuestRun};
 
-/// Integration tests of `bellows-runtime` about cgroups and restarts. They run with every change, because users have cgroup v2
-/// and older kernels.
+/// Integration tests of `bellows-runtime` about cgroups and restarts. They run with every change, because users have
+/// cgroup v2 and older kernels.
 const SHORT_SUITES: [&str; 5] = ["hierarchy", "limits", "settings", "standby", "stacks::restarts"];
 
 const LONG_SUITES: [&str; 6] = ["stacks", "firewall", "shortages", "execute", "containers", "escape"];

@@ -271,8 +271,8 @@ pub(super) fn is_in_long_job(view: &ClusterView<'_>, replica: &Replica) -> bool 
     })
 }
 
-/// A replica in standby may have to read its memory back before it ends, and have its whole `stop_grace` for that. A preempted one
-/// has no limit unless its work may be cut.
+/// A replica in standby may have to read its memory back before it ends, and have its whole `stop_grace` for that. A
+/// preempted one has no limit unless its work may be cut.
 pub(super) fn is_slow_to_stop(view: &ClusterView<'_>, replica: &Replica) -> bool {
     replica.retirement.as_ref().filter(|one| view.now >= one.since + LONG_JOB).is_some_and(|one| {
         let is_draining = one.cause == RetirementCause::Preempted && one.stage <= RetirementStage::Parked;
