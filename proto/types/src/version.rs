@@ -1,4 +1,5 @@
-//! Versions of Bellows. The first three releases all report 0.1.0, so they are told apart by what they understand.
+//! Versions of Bellows. The first three releases all report 0.1.0, so this module derives their version from their
+//! capabilities or feature level.
 
 use std::collections::BTreeSet;
 
