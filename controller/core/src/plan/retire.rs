@@ -150,7 +150,6 @@ pub fn retire(
 pub fn advance_all(ctx: &mut LeaderContext<'_>, app: AppId) {
     let mut idle_ones = None;
     for slot in retiring(&ctx.view(), app) {
-        spare_preempted_work(ctx, slot);
         advance(ctx, slot, &mut idle_ones);
     }
 }
@@ -179,8 +178,14 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut Optio
     let deadline = workers::deadline(&ctx.view(), replica, retirement);
     let app = replica.app;
     if deadline > retirement.deadline && ctx.now >= retirement.deadline {
+        let cause = current_cause(&ctx.view(), replica, retirement);
         // One timer at a time, although the deadline moves with each report.
-        ctx.state.change(slot, |replica| replica.retirement.iter_mut().for_each(|one| one.deadline = deadline));
+        ctx.state.change(slot, |replica| {
+            if let Some(retirement) = &mut replica.retirement {
+                retirement.cause = cause;
+                retirement.deadline = deadline;
+            }
+        });
         ctx.plan_at(app, deadline);
         return advance(ctx, slot, idle_ones);
     }
@@ -204,6 +209,16 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut Optio
             swap_for_idle(ctx, slot, idle_ones);
             stop_busy_worker(ctx, slot);
         }
+    }
+}
+
+/// Returns `Surplus` for a preempted replica that no app waits for any more, so that its own app can use it again.
+fn current_cause(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> RetirementCause {
+    let is_awaited = view.state.promised.on(replica.node).next().is_some();
+    if !is_awaited && workers::outlasts_preemption(view, replica, retirement) {
+        RetirementCause::Surplus
+    } else {
+        retirement.cause
     }
 }
 
@@ -290,26 +305,6 @@ fn park(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
             retirement.never_ready = false;
         }
     });
-}
-
-/// Moves the deadline of a preempted replica, unless a higher priority or a minimum waits for it. If no app waits any
-/// more, it becomes surplus, so that its own app can use it again.
-fn spare_preempted_work(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
-    let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
-    let is_due = replica.retirement.as_ref().is_some_and(|one| {
-        one.cause == RetirementCause::Preempted && one.stage != RetirementStage::Stopping && view.now >= one.deadline
-    });
-    let is_current = replica.role == ReplicaRole::Current && replica.ownership == OwnershipStatus::Declared;
-    if !is_due || !is_current || reclaim::may_be_cut(&view, replica) {
-        return;
-    }
-    let is_awaited = view.state.promised.on(replica.node).next().is_some();
-    let cause = if is_awaited { RetirementCause::Preempted } else { RetirementCause::Surplus };
-    let (app, deadline) = (replica.app, view.now + view.limits.min_observation);
-    ctx.state.change(slot, |replica| {
-        replica.retirement.iter_mut().for_each(|one| (one.cause, one.deadline) = (cause, deadline));
-    });
-    ctx.plan_at(app, deadline);
 }
 
 fn stop_at_deadline(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {

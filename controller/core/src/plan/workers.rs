@@ -5,12 +5,13 @@ use bellows_types::capability::STOP_AFTER_JOB;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
+use super::reclaim::may_be_cut;
 use super::retire::drain_deadline;
 use crate::context::ClusterView;
 use crate::effect::OrderAction;
 use crate::ids::AppId;
 use crate::input::Activity;
-use crate::state::replica::{Replica, Retirement, RetirementCause, RetirementStage};
+use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, Retirement, RetirementCause, RetirementStage};
 
 /// For a worker that is unlikely to be in a job, while another replica may wait for its end.
 const SHORT_GRACE: Millis = Millis(45_000);
@@ -177,8 +178,18 @@ pub fn is_overtaken_by_release(view: &ClusterView<'_>, replica: &Replica, retire
         && drain_deadline(view, replica.node).is_none()
 }
 
-/// Returns when a busy replica is stopped. For the autoscaler, the time starts again while the replica holds its busy mark. No work is
-/// cut off for a move either, or for an app that may only take idle replicas.
+/// Returns whether a preempted replica runs past its deadline, because no higher priority and no minimum waits for it.
+pub fn outlasts_preemption(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
+    retirement.cause == RetirementCause::Preempted
+        && retirement.stage != RetirementStage::Stopping
+        && view.now >= retirement.deadline
+        && replica.role == ReplicaRole::Current
+        && replica.ownership == OwnershipStatus::Declared
+        && !may_be_cut(view, replica)
+}
+
+/// Returns when a busy replica is stopped. For the autoscaler, the time starts again while the replica holds its busy
+/// mark. No work is cut off for a move either, or for an app that only lacks its first replica or takes idle ones.
 pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> Timestamp {
     let observed = &replica.observed;
     let is_busy = matches!(observed.activity, Activity::Busy { .. });
@@ -192,7 +203,8 @@ pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retireme
     // A release must not wait for them, because this replica counts for the app's budget.
     let is_unhurried =
         observed.requests > 0 && view.model.is_drained_by_pool(replica.node) && is_serving(view, replica);
-    let for_requests =
-        is_unhurried.then(|| (view.now + view.limits.min_observation).min(retirement.since + SHORTEST_DRAIN_FOR_POOL));
-    extended.into_iter().chain(for_requests).fold(retirement.deadline, Timestamp::max)
+    let next_report = view.now + view.limits.min_observation;
+    let for_requests = is_unhurried.then(|| next_report.min(retirement.since + SHORTEST_DRAIN_FOR_POOL));
+    let for_preempted = outlasts_preemption(view, replica, retirement).then_some(next_report);
+    [extended, for_requests, for_preempted].into_iter().flatten().fold(retirement.deadline, Timestamp::max)
 }
