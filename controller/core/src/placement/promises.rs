@@ -157,7 +157,7 @@ pub(super) fn promised_nodes(view: &ClusterView<'_>, app: AppId) -> BTreeSet<Nod
 }
 
 /// Returns whether the waiting apps still fit on the node beside a new replica. They may wait for a job that takes an hour.
-pub(super) fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: AppId, resources: Resources) -> bool {
+pub fn leaves_promised_room(view: &ClusterView<'_>, node: NodeId, app: AppId, resources: Resources) -> bool {
     let kept = kept_on(view, node, app);
     // Otherwise an earlier leader has preempted the app there.
     let is_known = is_kept_for_others(view, node, app) || has_apps_ahead(view, node, app);

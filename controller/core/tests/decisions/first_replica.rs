@@ -1,12 +1,14 @@
 //! An app without a replica gets one place from a busy app of the same priority, and cuts none of its work.
 
+use bellows_core::Config;
 use bellows_core::ids::AppId;
-use bellows_types::app::AppSpec;
+use bellows_core::input::Request;
+use bellows_types::app::{AppSpec, WhenFull};
 use bellows_types::units::Millis;
 
 use crate::room::{NODE, cluster_with_room_for, counts, declare, is_served, spec};
 use crate::support::TestCluster;
-use crate::support::app::apply;
+use crate::support::app::{app, apply, resources, spread};
 
 const DRAIN_DEADLINE: Millis = Millis(10_000);
 
@@ -93,4 +95,42 @@ fn a_higher_priority_is_left_alone() {
     let (mut cluster, _) = filled_by_busy_app(1);
     request_blog(&mut cluster);
     assert_eq!(parked(&cluster), 0);
+}
+
+/// Returns how many replicas move to a node with 500m of free CPU, while an app at zero waits there for 1,000m more.
+fn moves_beside_waiting_app(cpu_of_waiting_app: u64) -> usize {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("small", resources(200, 8_192), Default::default());
+    cluster.run(Millis(1_000));
+    cluster.request(Request::SetRebalancing(false));
+    let spread = spread("node", 1, WhenFull::Relax);
+    cluster.request(apply(AppSpec { resources: resources(100, 64), spread, ..app("web", 2) }));
+    cluster.run(Millis(3_000));
+
+    let large = cluster.join("large", resources(3_500, 8_192), Default::default());
+    cluster.request(apply(AppSpec { resources: resources(1_000, 64), ..spec("shop", |_| {}) }));
+    let shop = cluster.app("shop");
+    cluster.hold(NODE, shop, 4, 4);
+    cluster.run(Millis(3_000));
+    cluster.set_in_flight(1, |replica| replica.report.app == shop);
+
+    cluster.request(apply(AppSpec { resources: resources(cpu_of_waiting_app, 64), ..spec("blog", |_| {}) }));
+    let blog = cluster.app("blog");
+    cluster.hold(NODE, blog, 3, 3);
+    cluster.run(Millis(3_000));
+    cluster.request(Request::SetRebalancing(true));
+    cluster.run(Millis(30_000));
+    let web = cluster.app("web");
+    let on_large = cluster.agents[&large].replicas.values();
+    let moved = on_large.filter(|replica| replica.report.app == web && replica.is_running()).count();
+
+    assert_eq!(counts(&cluster, [shop, blog]), [3, 0]);
+    cluster.set_in_flight(0, |replica| replica.report.parked);
+    assert!(is_served(&mut cluster, blog));
+    moved
+}
+
+#[test]
+fn a_spread_is_repaired_with_the_capacity_that_the_waiting_app_does_not_need() {
+    assert_eq!([1_000, 1_400, 1_500].map(moves_beside_waiting_app), [1, 1, 0]);
 }

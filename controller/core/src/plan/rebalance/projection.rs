@@ -12,7 +12,7 @@ use crate::model::App;
 use crate::model::command::NodeState;
 use crate::placement::filters::out_of_service;
 use crate::placement::measured::placed_resources;
-use crate::placement::promises::is_promised;
+use crate::placement::promises::{is_promised, leaves_promised_room};
 use crate::plan::retire::may_retire;
 use crate::plan::victims::{SpreadDomain, spread_domain, spread_of};
 use crate::state::app::AppStatus;
@@ -201,14 +201,16 @@ impl<'a> Projection<'a> {
         let spec = &declared.serving().spec;
         let arrived = self.arrived.get(&(app, to)).copied().unwrap_or(0);
         let load = node.load_with(replica.observed.used);
+        let size = placed_resources(view, app, declared.serving());
+        let with_earlier_moves = size + (status.free() - node.free);
         to != replica.node
-            && (placed_resources(view, app, declared.serving()) + kept_on(view, to, app)).fits(&node.free)
+            && (size + kept_on(view, to, app)).fits(&node.free)
             && most.is_none_or(|most| load < most && !status.is_overloaded(load))
             && spec.max_per_node.is_none_or(|limit| view.replicas_on(app, to) + arrived < limit)
             && status.distrust() + backoff.distrust(to, view.now) == 0
             && !backoff.is_full(to, view.now)
             && out_of_service(view, to, spec).is_none()
-            && !is_promised(view, to, app)
+            && (!is_promised(view, to, app) || leaves_promised_room(view, to, app, with_earlier_moves))
             && self.keeps_spread(replica, to)
     }
 

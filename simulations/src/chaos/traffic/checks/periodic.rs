@@ -113,14 +113,6 @@ impl Simulation {
         self.require_of_app(holds, 44, index, || format!("one new replica got {most} held requests, another none"));
     }
 
-    /// Returns whether the server's free room is kept for an app that waits for preempted replicas.
-    fn awaits_preempted(&self, server: usize) -> bool {
-        let state = self.leader().and_then(|leader| self.controllers[leader].core.state());
-        state
-            .zip(self.servers[server].node)
-            .is_some_and(|(state, node)| state.promised.on(node).any(|one| one.is_preemption))
-    }
-
     fn check_spread(&mut self, index: AppIndex) {
         let Some(spread) = &self.traffic.apps[index].spec.spread else { return };
         let domain = |server: usize| if spread.by == "node" { server } else { server % 3 };
@@ -129,11 +121,10 @@ impl Simulation {
             counts.entry(domain(running.server)).and_modify(|count| *count += 1);
         }
         let fullest = counts.values().copied().max().unwrap_or(0);
-        let takes_more = |server| {
-            counts[&domain(server)] + spread.max_skew < fullest
-                && self.has_room_for(server, index)
-                && !self.awaits_preempted(server)
-        };
+        // Moves use only free capacity, not what is kept for an app without a replica.
+        let size = self.traffic.apps[index].spec.resources;
+        let fits = |server| size.fits(&(self.free_room(server) - self.kept_for_earlier_app(server, self.now)));
+        let takes_more = |server| counts[&domain(server)] + spread.max_skew < fullest && fits(server);
         let is_skewed = self.is_undisturbed(self.now) && self.open_servers().any(takes_more);
         let record = &mut self.traffic.apps[index].record;
         record.skewed_since = is_skewed.then(|| record.skewed_since.unwrap_or(self.now));

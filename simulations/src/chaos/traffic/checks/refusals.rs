@@ -56,30 +56,32 @@ impl Simulation {
         let id = self.app_id(app);
         let mut processes = self.servers.iter().flat_map(|server| server.runtime.processes.values());
         let is_unserved = requests > 0 && !processes.any(|process| Some(process.app) == id);
-        let since = &mut self.traffic.apps[app].record.unserved_since;
-        *since = is_unserved.then(|| since.unwrap_or(self.now));
-        let is_denied = is_unserved && self.open_servers().any(|server| self.could_make_room(server, app));
+        let record = &mut self.traffic.apps[app].record;
+        let unserved_since = record.unserved_since.unwrap_or(self.now);
+        record.unserved_since = is_unserved.then_some(unserved_since);
+        let is_denied =
+            is_unserved && self.open_servers().any(|server| self.could_make_room(server, app, unserved_since));
         let since = &mut self.traffic.apps[app].record.denied_since;
         *since = is_denied.then(|| since.unwrap_or(self.now));
     }
 
-    /// Returns the free room that an app with earlier requests needs beside that of the replicas that are ending to make room.
-    /// If several apps qualify, the one that needs the least counts.
-    fn kept_for_earlier_app(&self, server: ServerIndex, app: AppIndex) -> Resources {
+    /// Returns the free room that an app needs whose requests have waited since before `time`, beside that of the
+    /// replicas that are ending to make room. If several apps qualify, the one that needs the least counts.
+    pub(super) fn kept_for_earlier_app(&self, server: ServerIndex, time: u64) -> Resources {
         let makes_room = |one: &&RunningProgram| one.retired.as_ref().is_some_and(|(_, code)| code == ROOM);
         let ending = self.traffic.programs.values().filter(|one| one.server == server).filter(makes_room);
         let coming = ending.fold(Resources::default(), |sum, one| sum + self.traffic.apps[one.app].spec.resources);
-        let (free, since) = (self.free_room(server), self.traffic.apps[app].record.unserved_since);
-        let earlier = self.traffic.apps.iter().filter(|other| {
-            other.record.unserved_since.zip(since).is_some_and(|(other_since, since)| other_since < since)
-        });
+        let free = self.free_room(server);
+        let apps = self.traffic.apps.iter();
+        let earlier = apps.filter(|other| other.record.unserved_since.is_some_and(|since| since < time));
         let sizes = earlier.map(|other| other.spec.resources);
         let waiting = sizes.filter(|size| !size.fits(&free) && size.fits(&(free + coming)));
         waiting.map(|size| size - coming).min().unwrap_or_default()
     }
 
-    fn could_make_room(&self, server: ServerIndex, app: AppIndex) -> bool {
-        let mut room = self.free_room(server) - self.awaited_by_wakes(server) - self.kept_for_earlier_app(server, app);
+    fn could_make_room(&self, server: ServerIndex, app: AppIndex, unserved_since: u64) -> bool {
+        let kept = self.awaited_by_wakes(server) + self.kept_for_earlier_app(server, unserved_since);
+        let mut room = self.free_room(server) - kept;
         let mut taken: BTreeMap<AppIndex, usize> = BTreeMap::new();
         let is_idle = |one: &RunningProgram| one.was_ready && !one.is_busy() && one.busy_at + IDLE_MS <= self.now;
         let is_serving_here =
