@@ -31,17 +31,41 @@ fn metadata() -> Metadata {
     MetadataCommand::new().manifest_path(manifest).no_deps().exec().expect("cargo metadata reads the workspace")
 }
 
-fn folder(package: &Package) -> &Path {
-    package.manifest_path.parent().expect("a manifest is in a folder").as_std_path()
+/// The production code of one crate.
+struct ParsedCrate<'a> {
+    package: &'a Package,
+    /// Its folder `src`.
+    folder: PathBuf,
+    files: Vec<Source>,
 }
 
-fn sources(package: &Package) -> Vec<Source> {
-    source::files(&folder(package).join("src"))
+impl<'a> ParsedCrate<'a> {
+    fn new(package: &'a Package) -> Self {
+        let folder = package.manifest_path.as_std_path().with_file_name("src");
+        Self { package, files: source::files(&folder), folder }
+    }
+
+    fn name(&self) -> &str {
+        self.package.name.as_str()
+    }
+
+    fn named_files(&self) -> impl Iterator<Item = (String, &Source)> {
+        let root = root();
+        self.files.iter().map(move |file| (file.name(&root), file))
+    }
+
+    fn module_graph(&self) -> ModuleGraph {
+        ModuleGraph::new(self.name(), &self.folder, &self.files)
+    }
 }
 
 /// Fails with one line for each violation.
 fn check(rule: &str, violations: &[String]) {
-    assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
+    assert!(violations.is_empty(), "{}", describe(rule, violations));
+}
+
+fn describe(rule: &str, violations: &[String]) -> String {
+    format!("{rule}:\n  {}", violations.join("\n  "))
 }
 
 #[test]
@@ -60,50 +84,44 @@ fn the_top_folders_form_a_stack() {
     check("dependencies on a higher top folder (the order is in dependencies.rs)", &upward);
 }
 
+/// One test applies all these rules, because parsing takes most of the time and threads cannot share a syntax tree.
 #[test]
-fn pure_crates_use_no_clocks_randomness_or_io() {
+fn the_production_code_follows_the_rules() {
     let metadata = metadata();
-    let pure = metadata.packages.iter().filter(|package| dependencies::PURE.contains(&package.name.as_str()));
-    let files: Vec<_> = pure.flat_map(sources).collect();
-    assert!(!files.is_empty(), "the pure crates have source files");
-    let violations: Vec<_> = files.iter().flat_map(|file| purity::violations(&file.name(&root()), file)).collect();
-    check("pure crates: pass times, random values and data as arguments", &violations);
+    let crates: Vec<_> = metadata.packages.iter().map(ParsedCrate::new).collect();
+    let graphs: Vec<_> = crates.iter().map(ParsedCrate::module_graph).collect();
+    let pure = crates.iter().filter(|one| dependencies::PURE.contains(&one.name()));
+    let commands = crates.iter().filter(|one| ["bellows", "bellows-cli"].contains(&one.name()));
+    let rules = [
+        ("pure crates: pass times, random values and data as arguments", in_each_file(pure, purity::violations)),
+        (
+            "printing: use `output::line`, `output::text`, `output::message!` or `output::set_bar_message`",
+            in_each_file(commands, printing::violations),
+        ),
+        ("sizes: split long functions and files", in_each_file(crates.iter(), sizes::violations)),
+        ("circular imports between folders", graphs.iter().flat_map(ModuleGraph::circles).collect()),
+        ("imports from a lower layer to a higher one", graphs.iter().flat_map(ModuleGraph::layer_violations).collect()),
+        ("public types with the same name: rename one", duplicate_type_names(&crates)),
+    ];
+    let broken = rules.iter().filter(|(_, violations)| !violations.is_empty());
+    let report: Vec<_> = broken.map(|(rule, violations)| describe(rule, violations)).collect();
+    assert!(report.is_empty(), "{}", report.join("\n"));
 }
 
-#[test]
-fn commands_print_only_escaped_text() {
-    let files: Vec<_> =
-        ["deploy/bellows/src", "deploy/cli/src"].iter().flat_map(|src| source::files(&root().join(src))).collect();
-    let violations: Vec<_> = files.iter().flat_map(|file| printing::violations(&file.name(&root()), file)).collect();
-    check("printing: use `output::line`, `output::text`, `output::message!` or `output::set_bar_message`", &violations);
+fn in_each_file<'a>(
+    crates: impl Iterator<Item = &'a ParsedCrate<'a>>,
+    rule: fn(&str, &Source) -> Vec<String>,
+) -> Vec<String> {
+    let files: Vec<_> = crates.flat_map(ParsedCrate::named_files).collect();
+    assert!(!files.is_empty(), "the rule applies to no file");
+    files.iter().flat_map(|(name, file)| rule(name, file)).collect()
 }
 
-#[test]
-fn functions_and_files_are_small() {
-    let files: Vec<_> = metadata().packages.iter().flat_map(sources).collect();
-    let violations: Vec<_> = files.iter().flat_map(|file| sizes::violations(&file.name(&root()), file)).collect();
-    check("sizes: split long functions and files", &violations);
-}
-
-#[test]
-fn imports_follow_the_layers() {
-    let graph =
-        |package: &Package| ModuleGraph::new(package.name.as_str(), &folder(package).join("src"), &sources(package));
-    let graphs: Vec<_> = metadata().packages.iter().map(graph).collect();
-    let circles: Vec<_> = graphs.iter().flat_map(ModuleGraph::circles).collect();
-    check("circular imports between folders", &circles);
-    let upward: Vec<_> = graphs.iter().flat_map(ModuleGraph::layer_violations).collect();
-    check("imports from a lower layer to a higher one", &upward);
-}
-
-#[test]
-fn public_types_have_unique_names() {
-    let files: Vec<_> = metadata().packages.iter().flat_map(sources).collect();
-    let named: Vec<_> = files.iter().map(|file| (file.name(&root()), file)).collect();
-    let mut duplicates = type_names::duplicates(&named);
+fn duplicate_type_names(crates: &[ParsedCrate<'_>]) -> Vec<String> {
+    let files: Vec<_> = crates.iter().flat_map(ParsedCrate::named_files).collect();
+    let mut duplicates = type_names::duplicates(&files);
     duplicates.retain(|name, _| !exceptions::PAIRS.contains(&name.as_str()));
-    let violations: Vec<_> = duplicates.iter().map(|(name, files)| format!("{name}: {files:?}")).collect();
-    check("public types with the same name: rename one", &violations);
+    duplicates.iter().map(|(name, files)| format!("{name}: {files:?}")).collect()
 }
 
 #[test]
