@@ -1,4 +1,4 @@
-//! One line of an app's log: a JSON object. Log collectors read this format, so fields are only ever added. `docs/logs.md` describes it.
+//! One line of an app's log: a JSON object. Log collectors read this format, so fields are only ever added. `docs/reference/logs.md` describes it.
 
 use std::borrow::Cow;
 

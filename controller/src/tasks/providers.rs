@@ -1,4 +1,4 @@
-//! Runs the provider program of a node pool. `docs/pools.md` has the contract.
+//! Runs the provider program of a node pool. `docs/reference/pools.md` has the contract.
 
 use std::collections::BTreeSet;
 use std::process::{ExitStatus, Stdio};

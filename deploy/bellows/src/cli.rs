@@ -169,7 +169,7 @@ enum Command {
         folder: std::path::PathBuf,
     },
     Schema(verbs::schema::SchemaArgs),
-    // Prints docs/commands.md.
+    // Prints docs/reference/commands.md.
     #[command(name = "command-reference", hide = true)]
     Reference,
     // For `ExecStopPost=` in the agent's unit.

@@ -31,7 +31,7 @@
 //! 4. Use it, in the agent or the controller.
 //! 5. Add it to `deploy/config/everything.yaml`; the tests fail for a field that no example has.
 //!    Update the snapshots with `INSTA_UPDATE=always cargo test -p bellows-appfile`.
-//!    Update `docs/app-file.md` with `BELLOWS_UPDATE=1 cargo test -p bellows --test manual`.
+//!    Update `docs/reference/app-file.md` with `BELLOWS_UPDATE=1 cargo test -p bellows --test manual`.
 
 mod app;
 mod block;

@@ -59,7 +59,7 @@ fn alerts_fire_for_apps_certificates_disks_nodes_and_controllers() {
 
 #[test]
 fn each_alert_has_a_section_in_the_manual() {
-    let manual = include_str!("../../../../docs/alerts.md");
+    let manual = include_str!("../../../../docs/reference/alerts.md");
     let sections: Vec<_> = manual.lines().filter_map(|line| line.strip_prefix("## ")).collect();
     let alerts: Vec<_> = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert_eq!(sections, alerts);

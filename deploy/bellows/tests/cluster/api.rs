@@ -1,4 +1,4 @@
-//! Teams and their programs on a real cluster: the examples of `docs/api.md`, and other projects' tools.
+//! Teams and their programs on a real cluster: the examples of `docs/reference/api.md`, and other projects' tools.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,7 @@ use crate::support::cluster_processes::ClusterProcesses;
 use crate::support::machine;
 use crate::{app, eventually, load_busybox, sleeper};
 
-const MANUAL: &str = include_str!("../../../../docs/api.md");
+const MANUAL: &str = include_str!("../../../../docs/reference/api.md");
 
 fn examples(language: &str) -> impl Iterator<Item = &'static str> {
     MANUAL.split("```").filter_map(move |block| block.strip_prefix(language)?.strip_prefix('\n'))

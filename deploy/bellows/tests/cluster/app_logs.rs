@@ -8,7 +8,7 @@ use super::support::cluster_processes::ClusterProcesses;
 use super::support::{http, machine};
 use super::*;
 
-const MANUAL: &str = include_str!("../../../../docs/logs.md");
+const MANUAL: &str = include_str!("../../../../docs/reference/logs.md");
 
 /// Its replicas greet, and then write what [`say`] gives them.
 pub fn talker(name: &str, more: &str) -> String {

@@ -160,7 +160,7 @@ fn the_example_provider_gives_a_server_what_it_needs_to_join() {
             .and_then(|()| fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755)))
             .expect("writable");
     };
-    script("provider", &block(include_str!("../../../../docs/pools.md"), "A provider for a cloud", "sh"));
+    script("provider", &block(include_str!("../../../../docs/reference/pools.md"), "A provider for a cloud", "sh"));
     script(
         "hcloud",
         "#!/bin/sh\ncase $2 in create) cat >server-$4;; delete) rm server-$3;; list) ls | sed -n 's/^server-//p';; esac\n",

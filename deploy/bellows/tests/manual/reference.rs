@@ -1,4 +1,4 @@
-//! `docs/app-file.md` is generated from the output of `bellows schema`, and `docs/commands.md` from the help texts.
+//! `docs/reference/app-file.md` is generated from the output of `bellows schema`, and `docs/reference/commands.md` from the help texts.
 //! To write them anew: `BELLOWS_UPDATE=1 cargo test -p bellows --test manual`.
 
 use std::fmt::Write as _;
@@ -28,7 +28,7 @@ limits of quantities written as text, comparisons between fields (`min` and `max
 
 #[test]
 fn the_app_file_page_matches_the_schema() {
-    check_generated("docs/app-file.md", &Page { schema: &schema() }.write());
+    check_generated("docs/reference/app-file.md", &Page { schema: &schema() }.write());
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn every_field_has_a_meaning() {
 
 #[test]
 fn the_command_page_matches_the_help() {
-    check_generated("docs/commands.md", &output_of("command-reference"));
+    check_generated("docs/reference/commands.md", &output_of("command-reference"));
 }
 
 fn output_of(command: &str) -> String {

@@ -1,11 +1,11 @@
-//! Creates each situation of `docs/recovery.md`, and runs the commands of its section.
+//! Creates each situation of `docs/reference/recovery.md`, and runs the commands of its section.
 
 use std::process::Command;
 
 use super::*;
 use crate::sleeper;
 
-const PAGE: &str = include_str!("../../../../../docs/recovery.md");
+const PAGE: &str = include_str!("../../../../../docs/reference/recovery.md");
 
 /// Makes m1 look like an installed server, and answers the prompts.
 const PRELUDE: &str = r#"
