@@ -16,7 +16,7 @@ use super::support::replica_processes::kill_process;
 use super::together::{set_secret, shell};
 use super::{eventually, ready};
 
-const STACK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/example-stack/stack.yaml");
+const STACK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/examples/stack/stack.yaml");
 const DRIVER: &str = "/usr/lib/python3/dist-packages/psycopg2";
 
 #[test]

@@ -1,4 +1,4 @@
-//! The project of the manual's tutorial on three nodes: one Compose file, a registry on loopback, and a build.
+//! The project of `docs/compose.md` on three nodes: one Compose file, a registry on loopback, and a build.
 
 mod official_images;
 
@@ -17,7 +17,7 @@ use super::support::machine;
 use super::support::registry::TestRegistry;
 use super::{distinct, eventually};
 
-const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/tutorial");
+const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/examples/shop");
 const SITE: &str = "127.0.0.1:8000";
 /// More than one replica should take.
 const CLIENTS: usize = 16;
