@@ -1,6 +1,6 @@
 //! A real controller admits every YAML example of the manual, with `apply --dry-run`.
 //!
-//! The projects in the folders of `docs/` have tests of their own, which run them.
+//! The projects in `docs/examples` have tests of their own, which run them.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,8 @@ const FILES: [(&str, &str); 4] = [
 
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let entries = fs::read_dir(root.join("docs")).expect("the manual is there");
+    let folders = ["docs", "docs/reference", "docs/design"].into_iter();
+    let entries = folders.flat_map(|folder| fs::read_dir(root.join(folder)).expect("the manual is there"));
     let files = entries.map(|entry| entry.expect("a readable entry").path()).chain([root.join("README.md")]);
     files.filter(|path| path.extension().is_some_and(|extension| extension == "md")).collect()
 }
@@ -78,7 +79,7 @@ fn prepare(cli: &Cli, folder: &Path) {
         cli.apply(&sleeper(name, 0), &[]);
     }
     let made = rcgen::generate_simple_self_signed(["shop.example.org".to_owned()]).expect("a valid name");
-    for name in ["shop-tls", "redis-tls"] {
+    for name in ["shop-tls", "redis-tls", "api-key", "db-password"] {
         let output =
             cli.run_with_input(&["secret", "set", name], &(made.cert.pem() + &made.signing_key.serialize_pem()));
         assert!(output.status.success(), "{output:?}");

@@ -12,7 +12,7 @@ use super::support::cluster_processes::{ClusterProcesses, free_port};
 use super::support::{http, machine};
 use super::*;
 
-const MANUAL: &str = include_str!("../../../../docs/reference/replica-metrics.md");
+const MANUAL: &str = include_str!("../../../../docs/monitoring.md");
 
 /// Serves its id on port 8080, and metrics on its loopback address. Port 7 answers with the checksum of all that it receives, and port 8 sends without end.
 const SERVER: &str = "[sh, -c, 'mkdir /w; echo $BELLOWS_REPLICA >/w/index.html; echo \"own{id=\\\"$BELLOWS_REPLICA\\\"} 1\" >/w/metrics; \

@@ -1,11 +1,12 @@
-//! Links and file names in the manual lead somewhere, and every page is in the README's table.
+//! Links and file names in the manual lead somewhere, and every page is listed.
 
 use std::path::PathBuf;
 
 use crate::{read, root};
 
 fn pages() -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(root().join("docs")).expect("the manual is there");
+    let folders = ["docs", "docs/reference", "docs/design"].into_iter();
+    let entries = folders.flat_map(|folder| std::fs::read_dir(root().join(folder)).expect("the manual is there"));
     let mut pages: Vec<_> = entries.map(|entry| entry.expect("a readable entry").path()).collect();
     pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     pages.push(root().join("README.md"));
@@ -72,11 +73,11 @@ fn files_named_in_the_manual_exist() {
 }
 
 #[test]
-fn the_readme_lists_every_page() {
-    let readme = read(&root().join("README.md"));
-    let listed = targets(&readme);
+fn the_nearest_readme_lists_every_page() {
     for page in pages() {
-        let name = page.strip_prefix(root()).expect("pages are in the workspace").to_string_lossy().into_owned();
-        assert!(name == "README.md" || listed.contains(&name.as_str()), "README.md does not list {name}");
+        let own_list = page.with_file_name("README.md");
+        let list = if own_list.exists() && own_list != page { own_list } else { root().join("README.md") };
+        let is_page = |target: &&str| list.with_file_name(target) == page;
+        assert!(list == page || targets(&read(&list)).iter().any(is_page), "{list:?} does not list {page:?}");
     }
 }

@@ -1,9 +1,9 @@
-//! The manual in `docs/` agrees with the product: the app file reference, the links between pages, the commands of "getting started".
+//! The manual in `docs/` agrees with the product: the generated references and the links between pages.
+//! `tests/cluster/guides` runs the examples of the guides.
 
 #[macro_use]
 extern crate bellows_testkit;
 
-mod getting_started;
 mod links;
 mod reference;
 

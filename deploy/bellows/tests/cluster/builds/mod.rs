@@ -57,17 +57,20 @@ impl BuildProject {
     /// Splits `line` at spaces.
     pub fn command(&self, line: &str) -> Command {
         let mut command = self.cluster.dev.cli.command(&Vec::from_iter(line.split(' ')));
-        command.current_dir(&self.folder).env_remove("BELLOWS_BUILDER");
-        for (variable, name) in [
+        command.current_dir(&self.folder).env_remove("BELLOWS_BUILDER").envs(self.builder_environment());
+        command
+    }
+
+    /// Returns the variables that keep the builders' files in the project's folder.
+    pub fn builder_environment(&self) -> [(&'static str, PathBuf); 5] {
+        [
             ("CONTAINERS_STORAGE_CONF", "storage.conf"),
             ("CONTAINERS_CONF", "containers.conf"),
             ("CONTAINERS_REGISTRIES_CONF", "registries.conf"),
             ("XDG_CACHE_HOME", "cache"),
             ("TMPDIR", "tmp"),
-        ] {
-            command.env(variable, self.path(name));
-        }
-        command
+        ]
+        .map(|(variable, name)| (variable, self.path(name)))
     }
 
     fn run(&self, line: &str) -> Output {

@@ -1,11 +1,12 @@
-//! Creates each situation of `docs/reference/recovery.md`, and runs the commands of its section.
+//! Creates each situation of `docs/backup.md` and `docs/reference/recovery.md`, and runs the commands of its section.
 
 use std::process::Command;
 
 use super::*;
 use crate::sleeper;
 
-const PAGE: &str = include_str!("../../../../../docs/reference/recovery.md");
+const PAGES: [&str; 2] =
+    [include_str!("../../../../../docs/backup.md"), include_str!("../../../../../docs/reference/recovery.md")];
 
 /// Makes m1 look like an installed server, and answers the prompts.
 const PRELUDE: &str = r#"
@@ -27,7 +28,7 @@ systemctl() {
 "#;
 
 fn sections() -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
-    PAGE.split("\n## ").skip(1).map(|section| {
+    PAGES.into_iter().flat_map(|page| page.split("\n## ").skip(1)).map(|section| {
         let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
         (section.lines().next().expect("a heading"), blocks.collect())
     })
@@ -54,7 +55,8 @@ impl DataCluster {
 #[test]
 fn every_block_of_the_page_is_run() {
     let source = include_str!("recovery_page.rs");
-    for (heading, blocks) in sections() {
+    // The test of the quickstart runs the section that needs its cluster.
+    for (heading, blocks) in sections().filter(|(heading, _)| *heading != "Practise a restore") {
         for block in 0..blocks.len() {
             assert!(
                 source.contains(&format!("follow({heading:?}, {block})")),
@@ -69,10 +71,10 @@ fn a_volume_is_restored_repaired_and_moved() {
     let cluster = DataCluster::with_database(&[]);
     cluster.follow("Make backups", 0);
     cluster.write("second");
-    cluster.follow("A volume has wrong data", 0);
+    cluster.follow("Restore a volume", 0);
     cluster.until_serves("n1", "first");
     cluster.until_orphans(&["replaced/default/data/n1"]);
-    cluster.follow("A volume has wrong data", 1);
+    cluster.follow("Restore a volume", 1);
     cluster.until_serves("n1", "first second");
     cluster.until_orphans(&["replaced/default/data/n1"]);
     cluster.cli.json(&["orphan", "rm", "replaced/default/data"]);
@@ -95,7 +97,7 @@ fn a_lost_node_returns_with_outdated_data() {
     cluster.follow("Make backups", 0);
     cluster.local.json("kill", &["n1", "-9", "--what", "agent"]);
     cluster.until_node_is("n1", "down");
-    let printed = cluster.follow("A node with a volume is lost", 0);
+    let printed = cluster.follow("Restore a volume whose node is lost", 0);
     assert!(printed.contains("warning") && printed.contains("n1"), "{printed}");
     cluster.until_serves("n2", "first");
     cluster.write("second");
@@ -105,7 +107,7 @@ fn a_lost_node_returns_with_outdated_data() {
     assert!(cluster.cli.rows(&["orphan", "ls"])[0]["expires_unix_ms"].is_null());
     eventually(|| cluster.local.replica_processes("n1").first().cloned().map_or(Ok(()), Err));
     cluster.until_serves("n2", "first second");
-    cluster.follow("A node with a volume is lost", 1);
+    cluster.follow("Restore a volume whose node is lost", 1);
     cluster.until_orphans(&[]);
     cluster.local.down();
 }
@@ -159,9 +161,9 @@ fn apps_from_after_the_backup_are_adopted_and_removed() {
     let replica = field(&cluster.cli.replicas("db")[0], "id");
     cluster.lose_controller();
 
-    cluster.follow("All controllers are lost", 0);
+    cluster.follow("Restore the cluster", 0);
     cluster.until_orphans(&["app/default/db", "app/default/test", "volume/default/data/n1"]);
-    cluster.follow("After a restore or a recovery", 0);
+    cluster.follow("Check the restored cluster", 0);
     cluster.until_orphans(&[]);
     cluster.until_serves("n1", "first");
     assert_eq!(field(&cluster.cli.replicas("db")[0], "id"), replica);

@@ -374,7 +374,8 @@ fn controller(state: &Path) -> Vec<OsString> {
     arguments
 }
 
-fn agent(state: &Path, number: u8, range: &str, controller: &str, token: &str) -> (String, Vec<OsString>) {
+/// Returns the name and the arguments of an agent that shares this machine with others.
+pub fn agent(state: &Path, number: u8, range: &str, controller: &str, token: &str) -> (String, Vec<OsString>) {
     let name = format!("node-{number}");
     let (first, _) = range.rsplit_once(".0.0").expect("a /16");
     let mut arguments = words(&["agent", "--output", "json", "--name", &name, "--controller", controller]);

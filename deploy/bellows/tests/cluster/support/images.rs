@@ -26,7 +26,8 @@ fn busybox_files() -> Vec<FileSpec> {
     let program = needs::program("busybox");
     let mut files = executable_with_libraries(&program).expect("busybox is an executable");
     files[0].path = "/bin/busybox".into();
-    let tools = ["sh", "sleep", "httpd", "echo", "cat", "true", "false", "dd", "hostname", "tail", "mkdir", "tr"];
+    let tools =
+        ["sh", "sleep", "httpd", "echo", "cat", "true", "false", "dd", "hostname", "tail", "mkdir", "tr", "wget"];
     let link = |tool: &str| FileSpec {
         path: Path::new("/bin").join(tool),
         mode: 0o777,

@@ -1,7 +1,5 @@
 //! The project of `docs/compose.md` on three nodes: one Compose file, a registry on loopback, and a build.
 
-mod official_images;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -10,12 +8,13 @@ use std::sync::mpsc::{TryRecvError, sync_channel};
 
 use bellows_testkit::needs;
 
-use super::builds::BuildProject;
-use super::support::cli::{Cli, field, text};
-use super::support::http::{self, curl};
-use super::support::machine;
-use super::support::registry::TestRegistry;
-use super::{distinct, eventually};
+use super::{official_images, succeed};
+use crate::builds::BuildProject;
+use crate::support::cli::{Cli, field, text};
+use crate::support::http::{self, curl};
+use crate::support::machine;
+use crate::support::registry::TestRegistry;
+use crate::{distinct, eventually};
 
 const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/examples/shop");
 const SITE: &str = "127.0.0.1:8000";
@@ -116,9 +115,4 @@ fn statuses_during(change: impl FnOnce()) -> BTreeMap<String, usize> {
         *counts.entry(status).or_default() += 1;
     }
     counts
-}
-
-fn succeed(command: &mut Command) {
-    let output = command.output().expect("it is installed");
-    assert!(output.status.success(), "{command:?}: {}{}", text(&output.stdout), text(&output.stderr));
 }
