@@ -74,7 +74,7 @@ impl CertificateRenewal {
             Ok(()) => tracing::info!("renewed the certificate of this node"),
             Err(error) => tracing::warn!(
                 error = error_chain(&error),
-                "cannot store the renewed certificate; it is used until the agent ends"
+                "cannot store the renewed certificate; it is used until the agent exits"
             ),
         }
         Ok(())

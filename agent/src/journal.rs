@@ -28,7 +28,7 @@ pub enum JournalError {
     #[error(transparent)]
     State(#[from] StateError),
     #[error(
-        "journal {path} is damaged at line {line}: restore it from a backup. To discard all orders instead, stop this node's replicas and \
+        "journal {path} is damaged at line {line}: restore it from a backup. To discard all recorded commands instead, stop this node's replicas and \
          move the file away (replicas that still run would no longer be managed)"
     )]
     Damaged {

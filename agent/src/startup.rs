@@ -460,7 +460,7 @@ fn start_driver(
             let cause = error_chain(&error);
             tracing::error!(
                 cause,
-                "the journal failed, so this agent accepts no more orders: repair the disk and restart the agent. Replicas keep running"
+                "the journal failed, so this agent accepts no more commands from the leader: repair the disk and restart the agent. Replicas keep running"
             );
             signal.report(cause);
         }

@@ -95,7 +95,7 @@ impl StatisticsSource {
             ("prepared_slots", "Networks and cgroups that are ready for new replicas.", usage.idle_slots as u64),
             (
                 "certificate_expiry_timestamp_seconds",
-                "End of the node's certificate.",
+                "Time at which the node's certificate expires.",
                 server.certificate_ends_unix_ms / 1_000,
             ),
         ];

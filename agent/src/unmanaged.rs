@@ -68,5 +68,5 @@ fn await_exits(inits: Vec<io::Result<OwnedFd>>) -> io::Result<()> {
 }
 
 fn report_unwatched(error: &io::Error) {
-    tracing::error!(%error, "cannot watch a container that is not adopted: restart the agent after you have ended it");
+    tracing::error!(%error, "cannot watch a container that is not adopted: restart the agent after you have stopped the container");
 }

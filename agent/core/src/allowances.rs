@@ -68,7 +68,7 @@ impl AgentCore {
         self.demand.allowances.remove(&allowance.id);
         let Some(spec) = self.specs.get(&allowance.digest).cloned() else { return };
         let Allowance { id: replica, app, revision, digest } = allowance;
-        let text = format!("{held} requests were held here without a replica to take them");
+        let text = format!("{held} requests were queued on this node without a replica to take them");
         let reason = Reason::new("allowance", text);
         let order = LastOrder { fence: replica.fence, session: SessionId(0), sequence: OrderSequence(0) };
         self.create_replica(now, AcceptedStart { replica, app, revision, digest, reason, order }, spec);

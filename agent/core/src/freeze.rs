@@ -10,7 +10,7 @@ use crate::replica::{ManagedReplica, Phase};
 impl AgentCore {
     pub(crate) fn freeze(&mut self, id: ReplicaId, frozen: bool, force: bool, request: u64) {
         let rejection = match self.replicas.get(&id) {
-            None => Some(format!("replica {id} is not known on this node: it has ended, or never ran here")),
+            None => Some(format!("replica {id} is not known on this node: it no longer runs, or never ran here")),
             Some(replica) => rejection(replica, frozen, force),
         };
         if let Some(message) = rejection {
@@ -37,7 +37,7 @@ fn rejection(replica: &ManagedReplica, frozen: bool, force: bool) -> Option<Stri
     }
     if frozen && !replica.desired.parked && !force {
         return Some(format!(
-            "replica {id} is in rotation, and its clients would wait until it is thawed: only parked replicas are frozen, or any with --force"
+            "replica {id} is in rotation, and its clients would wait until it is thawed: only parked replicas, which get no new requests, are frozen without --force"
         ));
     }
     None

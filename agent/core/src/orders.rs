@@ -66,7 +66,7 @@ impl AgentCore {
 
     /// Rejects orders with a lower fence. Only their sender gets the rejection.
     fn reject_fenced(&mut self, fence: Fence, session: SessionId, orders: &[Order]) {
-        let message = format!("the order has fence {fence}, but this agent has obeyed {}", self.fence());
+        let message = format!("the command to the agent has fence {fence}, but this agent has obeyed {}", self.fence());
         let reject = |order: &Order| RejectedOrder {
             sequence: order.sequence,
             replica: order.replica,
@@ -142,7 +142,7 @@ impl AgentCore {
             return Ok(()); // it exists already: report its state again
         }
         if self.remembered.iter().any(|ended| ended.id == id) {
-            return Err((RejectionCause::UnknownReplica, format!("replica {id} has ended"))); // ids are never reused
+            return Err((RejectionCause::UnknownReplica, format!("replica {id} no longer runs"))); // ids are never reused
         }
         let unknown = || (RejectionCause::Failed, format!("this session has not carried the spec {digest}"));
         let spec = self.specs.get(&digest).cloned().ok_or_else(unknown)?;
@@ -188,7 +188,7 @@ impl AgentCore {
             None => format!("replica {id} is not known on this node"),
             Some(replica) if !replica.is_live() => {
                 self.unreported.insert(id);
-                format!("replica {id} has ended")
+                format!("replica {id} no longer runs")
             }
             Some(_) => String::new(),
         };

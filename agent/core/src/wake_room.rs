@@ -195,7 +195,7 @@ impl AgentCore {
                         now,
                         donor,
                         ROOM,
-                        &format!("it was in standby, and the wake of {id} needed its room"),
+                        &format!("it was in standby, and was evicted to free capacity for waking {id}"),
                     );
                 }
             }
@@ -267,7 +267,7 @@ impl AgentCore {
         let needed = replica.spec.resources.max(Resources { memory: measured, ..Resources::default() });
         if !self.has_room(self.sum(ManagedReplica::claimed_or_occupied) + self.kept_beside(now, id), needed) {
             let exit = replica.observed.last_exit.unwrap_or(ExitStatus::Unknown);
-            let text = format!("it ended in standby ({exit}), and its node has no room to start it again");
+            let text = format!("it exited in standby ({exit}), and its node has no capacity to start it again");
             self.end(now, id, exit, Reason::new("crashed_in_standby", text));
             return false;
         }

@@ -101,7 +101,7 @@ impl TrustedProxies {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProxyHeaderError {
-    #[error("the connection ended before its first bytes were complete")]
+    #[error("the connection closed before its first bytes were complete")]
     Ended,
     #[error("the first bytes of the connection did not arrive in time")]
     Timeout(#[from] tokio::time::error::Elapsed),

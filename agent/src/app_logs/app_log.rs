@@ -138,7 +138,7 @@ impl AppLog {
 
     fn note_missing_attempts(&mut self, limits: LogLimits, now: Timestamp) -> io::Result<()> {
         if self.missing_attempts > 0 {
-            let replicas = count(self.missing_attempts, "ended replica", "ended replicas");
+            let replicas = count(self.missing_attempts, "former replica", "former replicas");
             let text = format!(
                 "the last output of {replicas} is missing: the disk was full, or the app wrote faster than it was copied"
             );

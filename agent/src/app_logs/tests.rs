@@ -305,7 +305,7 @@ fn output_that_is_deleted_while_the_disk_fails_leaves_a_note() {
     fs::remove_file(obstacle).expect("it is there");
     (3..5).for_each(|at| node.round(at));
     let texts = node.texts("web");
-    assert!(texts.len() == 1 && texts[0].starts_with("the last output of 1 ended replica is missing"), "{texts:?}");
+    assert!(texts.len() == 1 && texts[0].starts_with("the last output of 1 former replica is missing"), "{texts:?}");
 }
 
 #[tokio::test]

@@ -51,7 +51,7 @@ impl CallServer {
             ContainerExit::Code(0) => Ok(()),
             ContainerExit::Code(_) => Err(ExecError::Copy(message)),
             other => Err(ExecError::Copy(format!(
-                "the process that copies was killed ({other:?}): the replica has ended or has no memory left"
+                "the process that copies was killed ({other:?}): the replica has exited or has no memory left"
             ))),
         }
     }

@@ -26,7 +26,7 @@ use crate::launch::container_spec;
 pub(crate) enum ExecError {
     #[error(transparent)]
     InvalidMessage(#[from] InvalidMessage),
-    #[error("replica {0} is not known on this node: it has ended, or never ran here")]
+    #[error("replica {0} is not known on this node: it no longer runs, or never ran here")]
     Unknown(ReplicaId),
     #[error("replica {0} is not running yet, but {1}: try again when it runs")]
     NotYet(ReplicaId, &'static str),
@@ -99,7 +99,7 @@ impl CallServer {
             Lifecycle::Pulling => Err(ExecError::NotYet(id, "waiting for its image")),
             Lifecycle::Starting => Err(ExecError::NotYet(id, "starting")),
             Lifecycle::Stopping => Err(ExecError::Ended(id, "is stopping")),
-            Lifecycle::Ended => Err(ExecError::Ended(id, "has ended")),
+            Lifecycle::Ended => Err(ExecError::Ended(id, "no longer runs")),
         }
     }
 

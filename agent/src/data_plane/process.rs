@@ -63,8 +63,8 @@ impl Drop for OwnChildren {
     fn drop(&mut self) {
         for child in &mut self.0 {
             match child.kill().and_then(|()| child.wait()) {
-                Ok(status) => tracing::debug!(pid = child.id(), %status, "a process of the ingress has ended"),
-                Err(error) => tracing::warn!(pid = child.id(), %error, "cannot end a process of the ingress"),
+                Ok(status) => tracing::debug!(pid = child.id(), %status, "a process of the ingress has exited"),
+                Err(error) => tracing::warn!(pid = child.id(), %error, "cannot stop a process of the ingress"),
             }
         }
     }
@@ -274,7 +274,7 @@ impl IngressHandle {
             Err(error) => tracing::error!(pid = self.pid(), %error, "cannot kill an ingress"),
         }
         if !self.wait_for_exit(Instant::now() + EXIT_TIMEOUT) {
-            tracing::error!(pid = self.pid(), "an ingress does not end after SIGKILL");
+            tracing::error!(pid = self.pid(), "an ingress does not exit after SIGKILL");
         }
         *self.questions() = None;
         // Holds the lock, so that a second caller also returns only when the helper has ended.
@@ -310,7 +310,7 @@ pub(super) fn remove_socket(path: &Path) {
     if let Err(error) = std::fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %path.display(), %error, "cannot remove the socket of an ingress that has ended");
+        tracing::warn!(path = %path.display(), %error, "cannot remove the socket of an ingress that has exited");
     }
 }
 

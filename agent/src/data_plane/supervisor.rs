@@ -230,7 +230,7 @@ impl Supervisor {
     fn replace_failed(&mut self) {
         if let Some(failed) = self.current.take_if(|current| current.has_ended() || current.is_stopping()) {
             if !failed.is_stopping() {
-                tracing::error!(pid = failed.pid(), "the ingress has ended, and its open connections with it");
+                tracing::error!(pid = failed.pid(), "the ingress has exited, which closed its open connections");
             }
             self.earlier.push(failed);
         }

@@ -89,7 +89,7 @@ impl Driver {
             Effect::UnknownContainer { replica, attempt } => tracing::error!(
                 %replica,
                 attempt,
-                "a container runs without an order in the journal. It is left alone; to end it, kill the processes of its cgroup"
+                "a container runs without a start command in the journal. The agent leaves the container alone; to stop it, kill the processes of its cgroup"
             ),
         }
     }

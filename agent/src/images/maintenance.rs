@@ -34,7 +34,7 @@ impl Images {
             let (images, mut failed) = (kept.borrow_and_update().clone(), false);
             for image in images {
                 if let Err(error) = self.pull(&image.to_string()).await {
-                    tracing::warn!(%image, error = error_chain(&error), "cannot pull an image for starts from zero");
+                    tracing::warn!(%image, error = error_chain(&error), "cannot pull an image for cold starts");
                     failed = true;
                 }
             }

@@ -126,7 +126,7 @@ impl VolumeStore {
         self.install(file, label, VolumeFileState::Active, |listing| {
             match listing.rules().decide(label, VolumeAction::Create { size }).map_err(VolumeError::Refused)? {
                 FileChange::Create { .. } => cancellation.check(),
-                _ => Err(VolumeError::Refused("another call has put a file in its place; retry".to_owned())),
+                _ => Err(VolumeError::Refused("another request has put a file in its place; retry".to_owned())),
             }
         })
     }

@@ -22,23 +22,23 @@ pub(crate) enum VolumeError {
     },
     #[error(transparent)]
     State(#[from] StateError),
-    #[error("the call is invalid")]
+    #[error("the request is invalid")]
     InvalidCall(#[from] InvalidField),
     #[error("this agent does not know volume operation {0}; upgrade it to the controller's version")]
     UnknownOperation(i32),
-    #[error("it has an id, which this controller's release does not know; upgrade the controllers")]
+    #[error("it has an id, which this controller's version does not know; upgrade the controllers")]
     Labelled,
-    #[error("it needs {needed}, but the disk has room for {room_mib} MiB")]
+    #[error("it needs {needed}, but the disk has space for {room_mib} MiB")]
     NoRoom { needed: Bytes, room_mib: u64 },
     #[error("its file is missing in {0}; run `bellows volume restore`")]
     Missing(PathBuf),
     #[error("replica {0} still uses it")]
     InUse(ReplicaId),
-    #[error("a container that the agent could not adopt may still use it: end the process that the agent's log names")]
+    #[error("a container that the agent could not adopt may still use it: stop the process that the agent's log names")]
     Unmanaged,
     #[error("it is being {0}; retry when that has finished")]
     Busy(&'static str),
-    #[error("the call was cancelled")]
+    #[error("the request was cancelled")]
     Cancelled,
     #[error("cannot send its data")]
     Send(#[source] io::Error),

@@ -191,7 +191,7 @@ impl VolumeStore {
         if wanted.generation.0 != 0 && wanted.generation != active.generation {
             let (has, lacks) = (active.generation, wanted.generation);
             return Err(VolumeError::Refused(format!(
-                "the node uses generation {has}, not {lacks}; retry when the move or restore has ended"
+                "the node uses generation {has}, not {lacks}; retry when the move or restore has finished"
             )));
         }
         Ok((active, listing.user.is_some()))

@@ -16,7 +16,7 @@ pub enum Error {
     Spec(#[from] SpecError),
     #[error("container {0} does not exist in this runtime")]
     NoSuchContainer(ContainerId),
-    #[error("container {0} has ended")]
+    #[error("container {0} has exited")]
     HasEnded(ContainerId),
     #[error("container {0} is still running: stop and reap it first")]
     StillRuns(ContainerId),
@@ -105,7 +105,7 @@ pub enum Error {
     SecondRecord(ContainerId),
     /// A recorded container runs outside of the runtime's cgroup, where it would not be found.
     #[error(
-        "container {id} runs in cgroup {found}, which is not below {parent}: start the agent with the cgroup it had before (--cgroup), or end process {pid} first"
+        "container {id} runs in cgroup {found}, which is not below {parent}: start the agent with the cgroup it had before (--cgroup), or stop process {pid} first"
     )]
     OutsideCgroup {
         id: ContainerId,
@@ -124,7 +124,7 @@ pub enum Error {
     },
     /// Processes of an unfinished launch were killed but do not exit.
     #[error(
-        "cannot end processes {pids:?}, which an unfinished launch left: /proc/PID/stack shows what they wait for; resolve that, then restart the agent"
+        "cannot kill processes {pids:?}, which an unfinished launch left: /proc/PID/stack shows what they wait for; resolve that, then restart the agent"
     )]
     LeftoverProcesses { pids: Vec<u32> },
     #[error("cannot read {0}")]

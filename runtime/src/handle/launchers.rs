@@ -27,7 +27,7 @@ pub enum LauncherError {
     #[error("the launcher could not {}: {}", .0.step, .0.cause)]
     Context(StepFailure),
     /// It ended during a request or before the first one.
-    #[error("the launcher {program} ended unexpectedly: check that this program calls `launcher_main`")]
+    #[error("the launcher {program} exited unexpectedly: check that this program calls `launcher_main`")]
     Gone { program: String },
     #[error("cannot communicate with the launcher")]
     Socket(#[source] io::Error),

@@ -43,7 +43,7 @@ impl UnmanagedSlots {
         if self.inits.insert(pid, init).is_none() {
             tracing::error!(
                 record = %dir.record_path().display(),
-                "a container that cannot be adopted keeps running and gets no requests: end it with `kill -9 {pid}`"
+                "a container that cannot be adopted keeps running and gets no requests: stop it with `kill -9 {pid}`"
             );
         }
     }

@@ -130,7 +130,7 @@ fn run(
     raise_hard_limits(std::process::id(), &request.spec.ulimits)?;
     let shared_kinds = if context.protections.has(Protection::UserNamespace) { 0 } else { libc::CLONE_NEWUSER };
     join::namespaces(container.as_fd(), shared_kinds).map_err(|error| match error.raw_os_error() {
-        Some(libc::ESRCH) => at("enter the container")(io::Error::other("it has ended")),
+        Some(libc::ESRCH) => at("enter the container")(io::Error::other("it has exited")),
         _ => at("enter the container")(error),
     })?;
     let (terminal, stdio) = match (stdio, &request.task) {
@@ -201,7 +201,7 @@ fn start_process(
         // In a PID namespace whose init has ended the kernel reports ENOMEM.
         let ended = error.raw_os_error() == Some(libc::ENOMEM)
             && exits_within(container.as_fd(), Duration::ZERO).unwrap_or(false);
-        at("start a process in the container")(if ended { io::Error::other("it has ended") } else { error })
+        at("start a process in the container")(if ended { io::Error::other("it has exited") } else { error })
     })?;
     let Some((pid, pidfd)) = forked else {
         drop((resume, report));

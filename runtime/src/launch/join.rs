@@ -41,7 +41,7 @@ pub fn program_of(proc: BorrowedFd<'_>, init: BorrowedFd<'_>) -> io::Result<Owne
         let file = rustix::fs::openat(proc, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
         io::read_to_string(File::from(file))
     };
-    let ended = || io::Error::other("it has ended");
+    let ended = || io::Error::other("it has exited");
     let info = read(format!("self/fdinfo/{}", init.as_raw_fd()))?;
     let pid = info.lines().find_map(|line| line.strip_prefix("Pid:")).ok_or_else(ended)?.trim();
     let children = read(format!("{pid}/task/{pid}/children"))?;

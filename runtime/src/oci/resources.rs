@@ -32,7 +32,7 @@ impl CgroupWrites {
 pub fn v1_values(resources: &LinuxResources) -> Result<Vec<CgroupWrite>, OciError> {
     let mut all = CgroupWrites(Vec::new());
     if resources.unified().as_ref().is_some_and(|files| !files.is_empty()) {
-        return Err(OciError::refused("linux.resources.unified", "needs cgroup v2, and this host has v1"));
+        return Err(OciError::refused("linux.resources.unified", "needs cgroup v2, and this server has v1"));
     }
     if let Some(memory) = resources.memory() {
         memory_v1(&mut all, memory);
@@ -80,7 +80,7 @@ pub fn v2_values(resources: &LinuxResources) -> Result<Vec<CgroupWrite>, OciErro
     if resources.network().as_ref().is_some_and(|network| network.class_id().is_some_and(|id| id != 0)) {
         return Err(OciError::refused(
             "linux.resources.network",
-            "network classes need cgroup v1, and this host has v2",
+            "network classes need cgroup v1, and this server has v2",
         ));
     }
     rdma(&mut all, resources);

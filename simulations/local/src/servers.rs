@@ -30,7 +30,7 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    #[error("{what} ended before it was ready; the end of its log:\n{output}")]
+    #[error("{what} exited before it was ready; the end of its log:\n{output}")]
     Ended { what: String, output: String },
     #[error("{what} was not ready within {} s; the end of its log:\n{output}", STARTUP_TIMEOUT.as_secs())]
     Timeout { what: String, output: String },

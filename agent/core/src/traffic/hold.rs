@@ -116,7 +116,9 @@ pub(super) fn hold_reason<'b>(backends: impl Iterator<Item = &'b Backend>) -> St
     }
     match (starting + parked, full, refusing) {
         (_, 0, 0) if unwoken > 0 => {
-            format!("{unwoken} standby replicas were not woken: their node has no room, or its agent does not run")
+            format!(
+                "{unwoken} standby replicas were not woken: their node has no free capacity, or its agent does not run"
+            )
         }
         (0, 0, 0) => "the app has no ready replica".to_owned(),
         (_, 0, 0) => format!("no replica is ready ({starting} starting, {parked} parked)"),

@@ -63,7 +63,7 @@ impl AgentLink {
     fn send_with(&self, body: impl FnOnce() -> Body) {
         let agent = self.lock();
         if let Some(Err(error)) = agent.as_ref().map(|agent| agent.send(&FromIngress { body: Some(body()) }, &[])) {
-            tracing::debug!(%error, "the agent has ended");
+            tracing::debug!(%error, "the agent has exited");
         }
     }
 

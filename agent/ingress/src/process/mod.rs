@@ -111,7 +111,7 @@ pub fn run_ingress(user: u32) -> Result<(), IngressProcessError> {
 fn spawn(name: &'static str, run: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
     let run = move || {
         if let Err(error) = run() {
-            tracing::error!(thread = name, %error, "the ingress ends, because one of its threads has failed");
+            tracing::error!(thread = name, %error, "the ingress exits, because one of its threads has failed");
             std::process::exit(1);
         }
     };
@@ -200,7 +200,7 @@ impl IngressProcess {
     fn watch_helper(&self) -> io::Result<()> {
         // Without flags, only the end of the socket is reported, not the answers on it.
         rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&self.helper, PollFlags::empty())], None))?;
-        self.stop("its helper process has ended or does not answer");
+        self.stop("its helper process has exited or does not answer");
         Ok(())
     }
 

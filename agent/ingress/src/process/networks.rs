@@ -96,7 +96,7 @@ impl ContainerNetworks {
 }
 
 fn has_ended() -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, "the container has ended")
+    io::Error::new(io::ErrorKind::NotFound, "the container has exited")
 }
 
 impl Dialer for ContainerNetworks {

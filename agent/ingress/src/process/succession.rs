@@ -33,7 +33,7 @@ pub(super) fn report_to_successor(watch: DirectRequestWatch, socket: OwnedFd) ->
             };
             let message = wire::DirectRequests { replicas: changed.into_iter().map(one).collect() };
             if let Err(error) = successor.send(&message, &[]) {
-                return tracing::debug!(%error, "the successor of this ingress has ended");
+                return tracing::debug!(%error, "the successor of this ingress has exited");
             }
         }
     };
