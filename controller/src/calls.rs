@@ -74,10 +74,10 @@ impl AgentStream {
         let own = tenant.map_or(0, |_| self.open.values().filter(|call| call.tenant.as_deref() == tenant).count());
         let open = match own {
             _ if own < MAX_CALLS - self.open.len() => return Ok(()),
-            0 => format!("{MAX_CALLS} open calls"),
-            _ => format!("{own} open calls of this tenant"),
+            0 => format!("{MAX_CALLS} open API calls"),
+            _ => format!("{own} open API calls of this tenant"),
         };
-        Err(Status::resource_exhausted(format!("the node's agent already has {open}; end some, or retry later")))
+        Err(Status::resource_exhausted(format!("the node's agent already has {open}; close some, or retry later")))
     }
 
     /// Removes a call and tells the agent to stop it.

@@ -74,7 +74,7 @@ impl ClusterKey {
 fn parse(bytes: &[u8]) -> io::Result<Vec<KeyBytes>> {
     match bytes.as_chunks() {
         (keys @ [_, ..], []) => Ok(keys.to_vec()),
-        _ => Err(io::Error::other("it is damaged; copy it from another member, or restore a backup")),
+        _ => Err(io::Error::other("it is damaged; copy it from another controller, or restore a backup")),
     }
 }
 

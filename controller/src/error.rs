@@ -69,10 +69,10 @@ pub enum StartError {
     },
     #[error("cannot join the controller at {address}: {reason}")]
     Join { address: String, reason: String },
-    #[error("{path} is not this cluster's key; copy the file from another member, or restore a backup")]
+    #[error("{path} is not this cluster's key; copy the file from another controller, or restore a backup")]
     WrongClusterKey { path: PathBuf },
     #[error(
-        "{path} is a copy of the state of member m{id}, which may have voted since. Join with an empty directory (`bellows member replace m{id}`); if all members are lost, run `bellows member recover`"
+        "{path} is a copy of the state of controller m{id}, which may have voted since. Join with an empty directory (`bellows member replace m{id}`); if all controllers are lost, run `bellows member recover`"
     )]
     CopiedMember { path: PathBuf, id: u64 },
     #[error("`{command}` was interrupted in {path}; run it again")]
@@ -93,7 +93,7 @@ pub struct CreateTokenError {
 fn write_remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "make room on that disk and start again (nothing acknowledged is lost),"
+            "free space on that disk and start again (nothing acknowledged is lost),"
         }
         io::ErrorKind::ReadOnlyFilesystem => "make that file system writable,",
         _ => "make it writable for this user,",

@@ -40,7 +40,7 @@ pub(crate) fn status_of_store(error: StoreError) -> Status {
     let text = error_chain(&error);
     match error {
         StoreError::MissingBlob { .. } => Status::failed_precondition(text),
-        _ if error.is_disk_full() => Status::resource_exhausted(format!("{text}; make room on the controller's disk")),
+        _ if error.is_disk_full() => Status::resource_exhausted(format!("{text}; free space on the controller's disk")),
         StoreError::Io { .. } => {
             tracing::error!(error = text, "a blob could not be stored or read");
             Status::internal(format!("{text}; see the controller's log"))

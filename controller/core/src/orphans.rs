@@ -135,7 +135,7 @@ impl<'a> ClusterView<'a> {
         let replicas = count(all.len() as u64, "replica", "replicas");
         let image = spec.map(|spec| format!(" with image {}", spec.image)).unwrap_or_default();
         let is_trial = all.iter().all(|replica| replica.placement.is_for_trial());
-        let trial = if is_trial { ", started for a trial that it may not have passed" } else { "" };
+        let trial = if is_trial { ", started as a test replica that may not have passed its test" } else { "" };
         let (kind, last_part, description) = match declared {
             Some(known) if known.id == app => {
                 let recorded = known.current.number;
@@ -147,7 +147,7 @@ impl<'a> ClusterView<'a> {
             Some(_) if spec.is_some_and(|spec| spec.run_options().is_some()) => (
                 OrphanKind::Release,
                 app.to_string(),
-                format!("a run{image} that is not recorded; it ends with its program"),
+                format!("a run{image} that is not recorded; it finishes when its program exits"),
             ),
             Some(_) => {
                 (OrphanKind::Release, app.to_string(), format!("{replicas}{image} of another app with this name"))

@@ -232,7 +232,8 @@ impl Core {
         for (node, status) in state.nodes() {
             let waiting = status.rival.as_ref().and_then(|rival| rival.session);
             for session in status.session.as_ref().map(|open| open.id).into_iter().chain(waiting) {
-                let why = "the controller starts a new incarnation of the cluster; connect again".to_owned();
+                let why =
+                    "the controller takes over the cluster with restored or copied state; connect again".to_owned();
                 effects.push(Effect::CloseSession { node, session, why, retry: true });
             }
         }
@@ -246,7 +247,7 @@ impl Core {
         let why = match &self.state {
             None => Some("this controller is not the leader; ask another one"),
             Some(state) if !state.has_quorum => {
-                Some("no quorum: nothing was changed. Check the other controllers (`bellows member list`), then retry")
+                Some("no quorum: nothing was changed. Check the other controllers (`bellows member ls`), then retry")
             }
             Some(_) if self.model.incarnation > 0 && !self.is_ready() => {
                 Some("the cluster was restored and is starting; retry in a moment")

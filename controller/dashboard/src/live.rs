@@ -82,7 +82,8 @@ pub(super) async fn live(State(state): State<PageState>, visitor: Visitor) -> Re
         return (code, "/live needs a leader, and a log-in or a token for all tenants\n").into_response();
     }
     if state.live.snapshots.receiver_count() >= MAX_PAGES {
-        return (StatusCode::SERVICE_UNAVAILABLE, "too many pages are open; close some of them\n").into_response();
+        return (StatusCode::SERVICE_UNAVAILABLE, "too many dashboard tabs are open; close some of them\n")
+            .into_response();
     }
     let (sender, receiver) = mpsc::channel(QUEUE);
     let reader = Reader {

@@ -98,7 +98,7 @@ impl Visitor {
             Some((session, token)) if hash_secret(token) == hash_secret(&session.form_token) => Ok(()),
             _ => Err((
                 StatusCode::FORBIDDEN,
-                "the session has ended, or the form is from another site; run `bellows dashboard`\n",
+                "the session has expired, or the form is from another site; run `bellows dashboard`\n",
             )),
         }
     }

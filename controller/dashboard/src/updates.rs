@@ -31,7 +31,8 @@ pub(super) async fn follow(State(state): State<PageState>, mut visitor: Visitor,
         return view.0.into_response();
     }
     let Ok(permit) = state.open_pages.clone().try_acquire_owned() else {
-        return (StatusCode::SERVICE_UNAVAILABLE, "too many pages are open; close some of them\n").into_response();
+        return (StatusCode::SERVICE_UNAVAILABLE, "too many dashboard tabs are open; close some of them\n")
+            .into_response();
     };
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {

@@ -38,7 +38,7 @@ pub fn router(service: GrpcService) -> axum::Router {
         .delete("deleteApp", "Remove an app and stop its replicas", apps::remove);
     api.at("/tenants/{tenant}/apps/{app}/scale").put("scaleApp", "Set the number of replicas", apps::scale).delete(
         "resumePolicy",
-        "End an override, so that the policy decides again",
+        "Cancel an override, so that the policy decides again",
         apps::resume,
     );
     api.at("/tenants/{tenant}/apps/{app}/metrics/{metric}").put("pushMetric", "Set a pushed metric", apps::set_metric);

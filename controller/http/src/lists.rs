@@ -15,7 +15,7 @@ use crate::request::ApiRequest;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReplicaParameters {
-    /// Include replicas that ended recently.
+    /// Include replicas that exited or were stopped recently.
     #[serde(default)]
     ended: bool,
 }

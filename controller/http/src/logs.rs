@@ -29,7 +29,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct AppLogParameters {
     /// Only this replica. Among several, each line begins with its replica's id.
     replica: Option<String>,
-    /// Continue with new lines until these replicas have ended.
+    /// Continue with new lines until these replicas have exited.
     #[serde(default)]
     follow: bool,
     /// Start with this many last lines of each replica.
@@ -40,7 +40,7 @@ pub(crate) struct AppLogParameters {
     /// Read the attempt before the current one.
     #[serde(default)]
     previous: bool,
-    /// Read the app's whole log, with ended replicas and merged by time. `follow` then includes new replicas, and `tail` counts the
+    /// Read the app's whole log, with replicas that no longer run, and merged by time. `follow` then includes new replicas, and `tail` counts the
     /// lines of all together. The following parameters imply it.
     #[serde(default)]
     all: bool,
@@ -57,7 +57,7 @@ pub(crate) struct AppLogParameters {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RunLogParameters {
-    /// Continue with new lines until the attempt has ended.
+    /// Continue with new lines until the attempt has finished.
     #[serde(default)]
     follow: bool,
     /// Start with this many last lines.

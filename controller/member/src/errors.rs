@@ -6,13 +6,13 @@ use thiserror::Error;
 pub enum StartError<E: std::error::Error + 'static> {
     #[error("the configuration of the Raft member is invalid")]
     Config(#[source] ConfigError),
-    #[error("cannot read the Raft log of member {id}")]
+    #[error("cannot read the Raft log of controller {id}")]
     Recover {
         id: MemberId,
         #[source]
         source: E,
     },
-    #[error("Raft rejected the recovered state of member {id}")]
+    #[error("Raft rejected the recovered state of controller {id}")]
     Raft {
         id: MemberId,
         #[source]
@@ -35,7 +35,7 @@ pub enum StepError {
     #[error("member {id} received a message from {from} to {to}")]
     Misrouted { from: MemberId, to: MemberId, id: MemberId },
     /// The member must stop: it may also have forgotten a vote.
-    #[error("this member had acknowledged entry {acknowledged}, but its log ends at {last}")]
+    #[error("this controller had acknowledged entry {acknowledged}, but its log ends at {last}")]
     LogLost { acknowledged: u64, last: u64 },
     #[error("Raft rejected a message from {from}")]
     Raft {
@@ -48,7 +48,7 @@ pub enum StepError {
 /// Why a command was not proposed. It will not be committed.
 #[derive(Debug, Error)]
 pub enum ProposeError {
-    #[error("this member is not the leader ({})", match leader { Some(id) => format!("{id} is"), None => "none is known".to_owned() })]
+    #[error("this controller is not the leader ({})", match leader { Some(id) => format!("{id} is"), None => "none is known".to_owned() })]
     NotLeader { leader: Option<MemberId> },
     /// Raft itself uses empty commands.
     #[error("the command is empty")]

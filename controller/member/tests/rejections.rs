@@ -54,7 +54,7 @@ fn empty_and_long_commands_and_proposals_to_followers_are_rejected() {
     assert!(matches!(sole.propose(vec![0; MAX_COMMAND_BYTES + 1]), Err(ProposeError::TooLong { .. })));
     assert!(sole.propose(vec![0; 10]).is_ok());
     let refused = member(1, &[1, 2, 3]).propose(vec![1]).expect_err("no leader yet");
-    assert_eq!(refused.to_string(), "this member is not the leader (none is known)");
+    assert_eq!(refused.to_string(), "this controller is not the leader (none is known)");
 }
 
 #[test]

@@ -20,7 +20,7 @@ impl Services {
         self.request(by, "", Request::KillReplica { id }).await?;
         let unconfirmed = || {
             Status::failed_precondition(format!(
-                "the agent has not confirmed the end of replica {id}; check `bellows nodes`, and retry if `bellows replicas` still lists it"
+                "the agent has not confirmed that replica {id} has stopped; check `bellows nodes`, and retry if `bellows replicas` still lists it"
             ))
         };
         let until_ended = async {

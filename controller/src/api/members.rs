@@ -122,6 +122,8 @@ async fn receive(
 fn check_sender(field: &str, claimed: u64, member: MemberId) -> Result<(), InvalidField> {
     match claimed == member.0 {
         true => Ok(()),
-        false => Err(InvalidField::new(field, format!("is {claimed}, but the certificate belongs to member {member}"))),
+        false => {
+            Err(InvalidField::new(field, format!("is {claimed}, but the certificate belongs to controller {member}")))
+        }
     }
 }

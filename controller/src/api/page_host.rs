@@ -40,7 +40,7 @@ impl PageHost for Services {
             Err(status) => {
                 let source = self.page_source(&origin_of(&request), AuditNotes::default()).map_err(|refusal| {
                     let advice =
-                        "A log-in needs a leader, and there is none: check the controllers with `bellows member list`";
+                        "A log-in needs a leader, and there is none: check the controllers with `bellows member ls`";
                     Status::new(refusal.code(), format!("{}. {advice}", refusal.message()))
                 })?;
                 render_without_leader(&source, request, status.message()).await

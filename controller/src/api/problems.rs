@@ -19,7 +19,7 @@ use crate::telemetry::TelemetryState;
 /// Less than the 30 days at which ACME clients usually renew.
 const CERTIFICATE_WARNING_MS: u64 = 21 * 86_400_000;
 const MAX_CLOCK_DIFFERENCE_MS: u64 = 5_000;
-const MAKE_ROOM: &str = "make room, for example with `bellows image prune`";
+const MAKE_ROOM: &str = "free disk space, for example with `bellows image prune`";
 const BREAK_THE_LOOP: &str = "let one of these apps listen and become ready before it calls the next";
 
 /// A grant with a tenant gets only the problems of its apps.
@@ -108,13 +108,13 @@ fn of_nodes(core: &Core, telemetry: &TelemetryState, renewal_margin_ms: u64) -> 
         let soon = core.now().0 + CERTIFICATE_WARNING_MS;
         if let Some(certificate) = server.reported.ingress_certificate.as_ref().filter(|one| one.ends_unix_ms < soon) {
             add(
-                format!("the certificate {} ends within 21 days", certificate.path),
+                format!("the certificate {} expires within 21 days", certificate.path),
                 "replace that file and its key; the agent loads them without a restart",
             );
         }
         if server.reported.certificate_ends_unix_ms < server.reported.clock_unix_ms.saturating_add(renewal_margin_ms) {
             add(
-                "its certificate ends within 21 days, and was not renewed".to_owned(),
+                "its certificate expires within 21 days, and was not renewed".to_owned(),
                 "upgrade its agent if it is older than the controllers, or read the agent's log",
             );
         }
@@ -193,7 +193,7 @@ fn of_trouble(kind: TroubleKind, cause: String, name: &str) -> (String, String) 
         }
         TroubleKind::Certificate if cause.contains("; run ") => return cause_and_remedy(&cause),
         TroubleKind::Certificate => {
-            "check that port 80 of the host leads to the nodes, and `bellows settings ls`".to_owned()
+            "check that port 80 of the host name leads to the nodes, and `bellows settings ls`".to_owned()
         }
         TroubleKind::StuckRelease => {
             format!("read `bellows logs {name}`; apply a corrected version, or run `bellows rollback {name}`")
@@ -237,7 +237,7 @@ pub(super) fn add_statistics(services: &Services, apps: &mut [App]) {
             add_reason(app, "cannot_listen", format!("a node {problem}"));
         }
         if let Some(refusal) = counters.recent_refusal() {
-            add_reason(app, "refused_call", format!("a call was refused: {refusal}"));
+            add_reason(app, "refused_call", format!("a request from another app was refused: {refusal}"));
         }
     }
 }
@@ -265,7 +265,7 @@ pub(super) async fn explain_calls(
                 counters.listen_failure().map(|(node, problem)| format!("{} {problem}", core.model().node_name(node))),
             ),
             (
-                "Which calls from other apps were refused?",
+                "Which requests from other apps were refused?",
                 (refused > 0).then(|| format!("{refused}; the last: {}", counters.last_refusal)),
             ),
             (
@@ -278,7 +278,7 @@ pub(super) async fn explain_calls(
                 }),
             ),
             (
-                "Why do calls time out?",
+                "Why do requests between apps time out?",
                 call_loop(core, &telemetry, app).map(|cause| format!("{cause}; {BREAK_THE_LOOP}")),
             ),
         ];

@@ -47,7 +47,9 @@ impl RequestProblems<'_> {
                 "{requests} requests wait for its replicas' answers, and none has succeeded for at least {} s",
                 length.as_secs()
             ),
-            format!("read `bellows logs {name}`, and check what it calls; if it hangs, run `bellows restart {name}`"),
+            format!(
+                "read `bellows logs {name}`, and check the services that the app calls; if it hangs, run `bellows restart {name}`"
+            ),
         ))
     }
 
@@ -61,9 +63,9 @@ impl RequestProblems<'_> {
                 format!("`bellows explain {name}` shows what they waited for"),
             ),
             None if self.app.history().len() > 1 => {
-                (cause, format!("read `bellows logs {name}`; after a release, run `bellows rollback {name}`"))
+                (cause, format!("read `bellows logs {name}`; after a rollout, run `bellows rollback {name}`"))
             }
-            None => (cause, format!("read `bellows logs {name}`, and check what it calls")),
+            None => (cause, format!("read `bellows logs {name}`, and check the services that the app calls")),
         })
     }
 
@@ -102,7 +104,7 @@ impl RequestProblems<'_> {
         Some((
             format!("{cause}, and {:.0} ms before", faster_before_ms(latency_ms, earlier)?),
             format!(
-                "read `bellows logs {name}`, and check what it calls; `bellows explain {name}` shows held requests"
+                "read `bellows logs {name}`, and check the services that the app calls; `bellows explain {name}` shows queued requests"
             ),
         ))
     }

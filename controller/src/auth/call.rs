@@ -71,7 +71,7 @@ impl ApiCall {
         Ok((
             extensions
                 .remove()
-                .ok_or_else(|| Status::internal("the call has no account; please report this defect"))?,
+                .ok_or_else(|| Status::internal("the API call has no account; please report this defect"))?,
             message,
         ))
     }

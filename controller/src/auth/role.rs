@@ -36,7 +36,7 @@ impl Caller {
         match self {
             Self::Account(_) => "a user".to_owned(),
             Self::Node(node) => format!("node {node}"),
-            Self::Member(id) => format!("member {id}"),
+            Self::Member(id) => format!("controller {id}"),
         }
     }
 }
@@ -81,24 +81,26 @@ pub(crate) fn connection_of(extensions: &Extensions) -> Result<&Arc<CallerConnec
 
 fn certificate_of(extensions: &Extensions) -> Result<&ClientCertificate, Status> {
     let certificate = connection_of(extensions)?.certificate.as_ref();
-    certificate
-        .ok_or_else(|| Status::unauthenticated("this call requires the client certificate of a server of this cluster"))
+    certificate.ok_or_else(|| {
+        Status::unauthenticated("this API call requires the client certificate of a server of this cluster")
+    })
 }
 
 /// Returns the id of the calling member and the fingerprint of its key.
 pub(crate) fn member_of(extensions: &Extensions) -> Result<(u64, String), Status> {
     match certificate_of(extensions)? {
         ClientCertificate { holder: Caller::Member(id), key } => Ok((*id, key.clone())),
-        other => Err(Status::permission_denied(format!("{} is not a member of the Raft group", other.holder.name()))),
+        other => Err(Status::permission_denied(format!("{} is not a controller of this cluster", other.holder.name()))),
     }
 }
 
 pub(crate) fn node_of(extensions: &Extensions) -> Result<NodeId, Status> {
     match &certificate_of(extensions)?.holder {
         Caller::Node(node) => Ok(*node),
-        other => {
-            Err(Status::permission_denied(format!("{} is not a node; only agents can make this call", other.name())))
-        }
+        other => Err(Status::permission_denied(format!(
+            "{} is not a node; only agents can make this API call",
+            other.name()
+        ))),
     }
 }
 

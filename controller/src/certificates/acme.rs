@@ -37,7 +37,7 @@ enum AcmeError {
     UnreadableAccount,
     #[error("the authority offers no HTTP-01 challenge")]
     NoChallenge,
-    #[error("the authority has declared the order invalid, and names no cause")]
+    #[error("the authority has declared the certificate request invalid, and names no cause")]
     Invalid,
     #[error("cannot create a key and its certificate request")]
     Key(#[from] rcgen::Error),

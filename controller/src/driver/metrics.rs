@@ -28,15 +28,15 @@ impl Metrics {
         let step = HistogramOpts::new("bellows_step_seconds", "Time that the core needed for one input.");
         Ok(Self {
             step_seconds: registered(registry, Histogram::with_opts(step.buckets(STEP_BUCKETS.to_vec()))?)?,
-            orders_sent: counter("bellows_orders_sent_total", "Orders sent to agents.")?,
+            orders_sent: counter("bellows_orders_sent_total", "Commands sent to agents.")?,
             placements: counter("bellows_placements_total", "Replicas placed on nodes.")?,
             messages_dropped: counter(
                 "bellows_raft_letters_dropped_total",
-                "Raft messages that could not be sent to their member.",
+                "Raft messages that could not be sent to another controller.",
             )?,
             apps: gauge("bellows_apps", "Declared apps.")?,
             sessions: gauge("bellows_agent_sessions", "Open sessions of agents.")?,
-            leading: gauge("bellows_leading", "1 when this member leads with a quorum.")?,
+            leading: gauge("bellows_leading", "1 when this controller leads with a quorum.")?,
             term: gauge("bellows_raft_term", "Raft's current term.")?,
             applied: gauge("bellows_raft_applied_index", "Index of the last applied entry of the Raft log.")?,
             proposals_waiting: gauge("bellows_raft_proposals_waiting", "Proposals that are not committed yet.")?,

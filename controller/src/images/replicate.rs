@@ -30,7 +30,7 @@ impl ImageService {
                 Some(Err(error)) => cause = error,
                 None => {
                     return Err(Status::unavailable(format!(
-                        "too few controllers can store the image ({cause}); see `bellows member list`"
+                        "too few controllers can store the image ({cause}); see `bellows member ls`"
                     )));
                 }
             }

@@ -245,7 +245,7 @@ impl ImageService {
             Ok(Ok(digest)) if digest.to_string() == pinned => return None,
             Ok(Ok(digest)) => {
                 return Some(format!(
-                    "{name} now means {digest}, but the app keeps {pinned}; `bellows apply --pull` releases the new image"
+                    "{name} now means {digest}, but the app keeps {pinned}; `bellows apply --pull` rolls out the new image"
                 ));
             }
             Ok(Err(error)) => error.to_string(),

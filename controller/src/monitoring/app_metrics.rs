@@ -60,9 +60,9 @@ impl Families {
     fn add_counters(&mut self, labels: AppLabels<'_>, counters: &AppCounters) {
         let values = [
             ("app_restarts_total", "Restarts after a crash or a failed check.", counters.restarts),
-            ("app_cold_starts_total", "Starts from zero replicas.", counters.cold_starts),
+            ("app_cold_starts_total", "Cold starts: starts from zero replicas.", counters.cold_starts),
             ("app_scaling_decisions_total", "Changes of the wanted number.", counters.scaling_decisions),
-            ("app_calls_refused_total", "Refused calls and name lookups from other apps.", counters.refused_calls),
+            ("app_calls_refused_total", "Refused requests and name lookups from other apps.", counters.refused_calls),
         ];
         values.into_iter().for_each(|(metric, help, value)| self.add((metric, help), &labels, value as f64));
     }
@@ -166,7 +166,7 @@ impl Families {
         histogram.set_sample_sum(counts.latency_sum_us as f64 / 1e6);
         metric.set_histogram(histogram);
         self.push(
-            ("app_request_duration_seconds", "Time to the response's header, with the time held."),
+            ("app_request_duration_seconds", "Time to the response's header, including the time in the queue."),
             MetricType::HISTOGRAM,
             labels,
             metric,

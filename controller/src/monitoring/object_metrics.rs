@@ -102,10 +102,14 @@ impl Families {
     /// Every member reports them, because a lost controller may leave the others without a leader.
     async fn add_controllers(&mut self, services: &Services) -> Result<(), Status> {
         let (members, reachable) = (services.group.current().await?.members, services.peers.reachable());
-        self.add(("controllers", "Members of the cluster."), &[], members.len() as f64);
-        self.add(("controllers_reachable", "Members that this one reaches, with itself."), &[], reachable.len() as f64);
+        self.add(("controllers", "Controllers of the cluster."), &[], members.len() as f64);
+        self.add(
+            ("controllers_reachable", "Controllers that the reporting controller reaches, including itself."),
+            &[],
+            reachable.len() as f64,
+        );
         for (id, member) in &members {
-            let family = ("controller_up", "1 while the reporting controller reaches this member.");
+            let family = ("controller_up", "1 while the reporting controller reaches this controller.");
             let labels = [("controller", &*format!("m{id}")), ("address", &member.address)];
             self.add(family, &labels, reachable.contains_key(id).into());
         }
@@ -183,7 +187,7 @@ impl Families {
 
     fn add_certificate(&mut self, labels: Labels<'_>, ends_unix_ms: u64) {
         self.add(
-            ("certificate_expiry_timestamp_seconds", "End of a certificate."),
+            ("certificate_expiry_timestamp_seconds", "Time at which a certificate expires."),
             labels,
             (ends_unix_ms / 1_000) as f64,
         );

@@ -35,7 +35,7 @@ impl Peers {
         loop {
             let group = self.group();
             if group.is_removed(self.id) {
-                return format!("member m{} was removed from the cluster. {JOIN_AGAIN}", self.id);
+                return format!("controller m{} was removed from the cluster. {JOIN_AGAIN}", self.id);
             }
             if let Err(error) = group.check_feature_level(self.own().feature_level) {
                 return error.to_string();
@@ -81,7 +81,7 @@ impl Peers {
                 } else {
                     status.message()
                 };
-                tracing::warn!(member = id, address, cause, "no connection to a member; retrying");
+                tracing::warn!(member = id, address, cause, "no connection to another controller; retrying");
             }
             match status.code() {
                 Code::AlreadyExists if since.elapsed() < DUPLICATE_AFTER => {}
@@ -118,7 +118,7 @@ impl Peers {
         let mut certificate = self.certificate.current();
         let (found, endpoint, mut client) = self.dial(address).await?;
         if found != to {
-            return Err(Status::unavailable(format!("member m{found} has this address now")));
+            return Err(Status::unavailable(format!("controller m{found} has this address now")));
         }
         let (from, (messages, queued)) = (self.id, mpsc::channel(QUEUE));
         let envelopes = ReceiverStream::new(queued).map(move |message| Envelope { from, to, message });

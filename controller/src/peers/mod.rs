@@ -87,11 +87,11 @@ impl Directory {
 
     fn check_key(&self, id: u64, key: &str) -> Result<(), Status> {
         if self.group.is_removed(id) {
-            return Err(Status::permission_denied(format!("member m{id} was removed from the cluster")));
+            return Err(Status::permission_denied(format!("controller m{id} was removed from the cluster")));
         }
         match self.group.members.get(&id) {
             Some(member) if member.key != key => {
-                Err(Status::permission_denied(format!("member m{id} has another key than this controller")))
+                Err(Status::permission_denied(format!("controller m{id} has another key than this controller")))
             }
             // An unknown one has joined while this member was away.
             _ => Ok(()),
@@ -193,7 +193,7 @@ impl Peers {
         let (directory, id) = (self.lock(), other.id);
         if other.group < directory.own.group {
             return Err(Status::permission_denied(format!(
-                "the cluster was restored or recovered without member m{id}"
+                "the cluster was restored or recovered without controller m{id}"
             )));
         }
         if other.group > directory.own.group {
@@ -204,7 +204,7 @@ impl Peers {
         directory.check_key(id, key)?;
         let running = if id == self.id { Some(&directory.own) } else { directory.recently_heard(id) };
         if let Some(running) = running.filter(|running| running.address != other.address) {
-            return Err(Status::already_exists(format!("member m{id} already runs at {}", running.address)));
+            return Err(Status::already_exists(format!("controller m{id} already runs at {}", running.address)));
         }
         drop(directory);
         self.record(other);
@@ -217,7 +217,7 @@ impl Peers {
         match directory.check_key(id, key).is_ok() && directory.heard.contains_key(&id) {
             true => Ok(()),
             false => Err(Status::unavailable(format!(
-                "m{id} is not a connected member of this cluster; ask another controller"
+                "m{id} is not a connected controller of this cluster; ask another controller"
             ))),
         }
     }

@@ -50,7 +50,7 @@ pub enum RecoveryError {
     #[error("{path} already has a controller's state; move it away, or choose an empty directory with --state")]
     NotEmpty { path: PathBuf },
     #[error(
-        "{path} has no data of a cluster with several controllers; pass a member's directory with --state, or use `bellows restore`"
+        "{path} has no data of a cluster with several controllers; pass a controller's directory with --state, or use `bellows restore`"
     )]
     NoGroup { path: PathBuf },
     #[error("cannot read the state in {path} ({reason}); if a newer version of Bellows wrote it, use that version")]

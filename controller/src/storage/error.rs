@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use thiserror::Error;
 
 /// How to recover from lost or damaged files.
-const RECOVERY: &str = "restore the missing files from a backup; or, if other members are running, \
-     replace this member by a new one with an empty state directory (`bellows member replace`)";
+const RECOVERY: &str = "restore the missing files from a backup; or, if other controllers are running, \
+     replace this controller by a new one with an empty state directory (`bellows member replace`)";
 
 /// Why the Raft log cannot be read or written.
 #[derive(Debug, Error)]
@@ -26,7 +26,7 @@ pub enum StorageError {
         #[source]
         source: io::Error,
     },
-    #[error("cannot write {}; if the disk is full, make room and start again", path.display())]
+    #[error("cannot write {}; if the disk is full, free space and start again", path.display())]
     Write {
         path: PathBuf,
         #[source]
@@ -64,7 +64,7 @@ pub enum StorageError {
         #[source]
         source: raft_engine::Error,
     },
-    #[error("cannot append batch {batch} to the Raft log in {}; if the disk is full, make room and start again. Nothing acknowledged is lost", path.display())]
+    #[error("cannot append batch {batch} to the Raft log in {}; if the disk is full, free space and start again. Nothing acknowledged is lost", path.display())]
     Append {
         path: PathBuf,
         batch: u64,

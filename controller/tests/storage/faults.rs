@@ -113,7 +113,7 @@ fn a_full_disk_is_an_error_and_loses_nothing_acknowledged() {
     faults.full.store(true, Ordering::SeqCst);
     let error = disk.persist(&append(&[entry(2, 1, "no room")])).expect_err("the disk is full");
     assert!(matches!(error, StorageError::Append { batch: 3, .. }), "{error}");
-    assert!(error.to_string().contains("make room and start again"), "{error}");
+    assert!(error.to_string().contains("free space and start again"), "{error}");
     faults.full.store(false, Ordering::SeqCst);
     let error = disk.persist(&append(&[entry(2, 1, "later")])).expect_err("needs a new start");
     assert!(matches!(error, StorageError::AfterFailure { .. }), "{error}");

@@ -224,7 +224,7 @@ fn stop_grace_needs_restart(view: &ClusterView<'_>, spec: &AppSpec) -> Option<St
         || spec.standby().is_some();
     (stops_by_agent && spec.stop_grace > before.stop_grace && before.runs_same(spec)).then(|| {
         format!(
-            "running replicas keep their shorter `stop_grace` when `when_cut_off`, a liveness check or a wake ends them; run `bellows restart {}` to change that",
+            "running replicas keep their shorter `stop_grace` when `when_cut_off`, a liveness check or the wake of another replica stops them; run `bellows restart {}` to change that",
             with_tenant_flag(&spec.tenant, &spec.name)
         )
     })
@@ -238,12 +238,12 @@ fn check_policy_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refu
         .or(spec.field_of_elasticity_level().map(|field| (field, feature_level::ELASTICITY)))
         .or(spec.standby().map(|_| ("policy.standby", feature_level::STANDBY)));
     if let Some((field, level)) = newest.filter(|(_, level)| view.feature_level() < *level) {
-        let advice = "upgrade all controllers, and start them without --feature-level (`bellows member list`)";
+        let advice = "upgrade all controllers, and start them without --feature-level (`bellows member ls`)";
         return Err(Refusal::BadSpec(format!("spec.{field}: it needs feature level {level}; {advice}")));
     }
     if spec.needs_auto_defaults_level() && view.feature_level() < feature_level::AUTO_DEFAULTS {
         let advice =
-            "set a time, or upgrade all controllers and start them without --feature-level (`bellows member list`)";
+            "set a time, or upgrade all controllers and start them without --feature-level (`bellows member ls`)";
         return Err(Refusal::BadSpec(format!("spec.policy.idle_grace: `auto` needs feature level 4; {advice}")));
     }
     Ok(())

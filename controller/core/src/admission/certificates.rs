@@ -53,7 +53,7 @@ pub(super) fn check_secret(view: &ClusterView<'_>, key: &str, reading: &Certific
 pub(super) fn check_feature_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
     match spec.traffic.routes.iter().position(|route| route.certificate.is_some()) {
         Some(index) if view.feature_level() < feature_level::CERTIFICATES => Err(Refusal::BadSpec(format!(
-            "spec.routes[{index}].tls: `auto` and `secret` need feature level 5; upgrade all controllers, and start them without --feature-level (`bellows member list`)"
+            "spec.routes[{index}].tls: `auto` and `secret` need feature level 5; upgrade all controllers, and start them without --feature-level (`bellows member ls`)"
         ))),
         _ => Ok(()),
     }

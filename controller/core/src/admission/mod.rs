@@ -181,7 +181,7 @@ fn check_changes(view: &ClusterView<'_>, action: &AdmittedAction) -> Result<(), 
 fn require_feature_level(view: &ClusterView<'_>, level: u32) -> Result<(), Refusal> {
     match view.feature_level() < level {
         true => Err(Refusal::Conflict(format!(
-            "this needs feature level {level}; upgrade all controllers, and start them without --feature-level (`bellows member list`)"
+            "this needs feature level {level}; upgrade all controllers, and start them without --feature-level (`bellows member ls`)"
         ))),
         false => Ok(()),
     }

@@ -161,7 +161,7 @@ impl<'a> VolumePlanner<'a> {
         let room = disk.room - *promised;
         if room < bytes {
             return Err(format!(
-                "it needs {bytes}, but the disk of {name} has room for {} MiB besides the part that stays free; make room, or choose another size or node",
+                "it needs {bytes}, but the disk of {name} has space for {} MiB besides the part that stays free; delete data there, or choose another size or node",
                 room.0 >> 20
             ));
         }
@@ -223,7 +223,7 @@ fn advice_on_pools(view: &ClusterView<'_>, spec: &AppSpec) -> String {
                 Some(format!(". A server of pool {} is starting; apply again when `bellows nodes` shows it", pool.name))
             }
             true if count < pool.max as usize => Some(format!(
-                ". Pool {} orders no server for a new volume: raise its `min` to {}, restart the controllers, and apply again",
+                ". Pool {} requests no server for a new volume: raise its `min` to {}, restart the controllers, and apply again",
                 pool.name,
                 count + 1
             )),
@@ -315,7 +315,10 @@ fn describe_lack(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> String
     let kept = match usable_room(view, node, spec) == free_room(view, node, spec) {
         true => String::new(),
         false => {
-            format!(", beside the room that is kept for other apps (see `bellows explain {}`)", view.node_name(node))
+            format!(
+                ", beside the capacity that is reserved for other apps (see `bellows explain {}`)",
+                view.node_name(node)
+            )
         }
     };
     format!("has too little free CPU or memory for the app's {need}{kept}")

@@ -95,7 +95,7 @@ fn limit_callers(view: &ClusterView<'_>, spec: &mut AppSpec) -> Option<String> {
     let left_out = callers::limit(&mut spec.allow, recorded);
     (!left_out.is_empty()).then(|| {
         format!(
-            "`allow: [{}]` is left out, because it may have been revoked since the replicas started; apply your file to allow these calls again",
+            "`allow: [{}]` is left out, because it may have been revoked since the replicas started; apply your file to allow requests from these apps again",
             left_out.join(", ")
         )
     })

@@ -123,7 +123,7 @@ fn check_hosts_of_orphans(view: &ClusterView<'_>, account: &Account, apps: &[App
         _ => None,
     });
     taken.map_or(Ok(()), |route| {
-        Err(Refusal::Conflict(format!("another tenant has the host {}; choose another one", route.host)))
+        Err(Refusal::Conflict(format!("another tenant has the host name {}; choose another one", route.host)))
     })
 }
 

@@ -275,7 +275,9 @@ fn check_source(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Res
         Err(problem) => problem,
         Ok(()) if !record.is_created() || view.recorded_file(key).is_none() => {
             let stuck = |error| {
-                format!("its node has not created it ({error}); make room there, or remove the app and the volume")
+                format!(
+                    "its node has not created it ({error}); free disk space there, or remove the app and the volume"
+                )
             };
             view.state
                 .volumes
@@ -307,6 +309,6 @@ fn check_no_orphan_uses(view: &ClusterView<'_>, key: &str) -> Result<(), Refusal
     let mut users = holders.flat_map(|node| view.volume_users_on(key, node));
     users.find(|replica| replica.ownership == OwnershipStatus::Orphan).map_or(Ok(()), |orphan| {
         let id = orphan.id;
-        Err(Refusal::Conflict(format!("replica {id} uses volume {key} and belongs to no recorded release; adopt or remove it first (`bellows orphan ls`)")))
+        Err(Refusal::Conflict(format!("replica {id} uses volume {key} and belongs to no recorded revision; adopt or remove it first (`bellows orphan ls`)")))
     })
 }

@@ -29,7 +29,7 @@ pub(super) fn follow_clock(ctx: &mut LeaderContext<'_>, declared: &App, policy: 
     let Some((min, max)) = scaling.bounds.update(now, declared, policy, lead) else { return };
     let is_only_quota = earlier_source == scaling.bounds.source && earlier_bounds == scaling.bounds.without_quota;
     let cause = match (earlier_source, scaling.bounds.source) {
-        _ if is_only_quota => "the room in its tenant's quota has changed",
+        _ if is_only_quota => "the free quota of the app's tenant has changed",
         (BoundsSource::Override { .. }, _) => "the override has expired",
         (_, BoundsSource::Policy) => "a window of the schedule has ended",
         _ => "a window of the schedule starts or ends now, or after the time that replicas need to start",

@@ -106,7 +106,10 @@ impl ScalingState {
         let (code, what) = match origin {
             UnorderedStart::Allowance => {
                 self.up.note(now, required - before);
-                ("allowance_used", "an agent started a replica for waiting requests under its allowance")
+                (
+                    "allowance_used",
+                    "an agent started a replica for queued requests, with its permission to do so without the leader",
+                )
             }
             UnorderedStart::Wake => ("woken", "a request woke a standby replica"),
             UnorderedStart::EarlierLeader => ("inherited", "an earlier leader started replicas after its last record"),

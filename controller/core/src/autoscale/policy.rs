@@ -31,9 +31,9 @@ pub fn evaluate(
             let required = by_target(concurrent, *target);
             let text = match calculation {
                 Some(how) => format!(
-                    "concurrency: {concurrent} at once ({how}; now {in_flight} in flight + {held} held) / {target} = {required}"
+                    "concurrency: {concurrent} at once ({how}; now {in_flight} in flight + {held} queued) / {target} = {required}"
                 ),
-                None => format!("concurrency: ({in_flight} in flight + {held} held) / {target} = {required}"),
+                None => format!("concurrency: ({in_flight} in flight + {held} queued) / {target} = {required}"),
             };
             PolicyResult { required, text }
         }

@@ -86,7 +86,8 @@ pub fn record_run(ctx: &mut LeaderContext<'_>, declared: &App, run: &RunRecord, 
     let limit = (is_blocked && !has_started(&view, declared)).then(|| limit_of_run(&view, declared)).flatten();
     let has_begun = ctx.state.quotas.set_waiting(run.id, &declared.current.spec.tenant, limit.is_some());
     if let Some(limit) = limit.filter(|_| has_begun) {
-        let text = format!("run {} waits for room in {} (`bellows quota ls`)", run.id.0, limit.describe());
+        let text =
+            format!("run {} waits, because it does not fit into {} (`bellows quota ls`)", run.id.0, limit.describe());
         ctx.emit(EventKind::Unplaced, EventSubject::app(run.app), Reason::new("at_quota", text));
     }
 }
@@ -177,7 +178,7 @@ pub fn shortage(view: &ClusterView<'_>, declared: &App) -> Option<Reason> {
     let required = required_without_quota(view, declared)?;
     (required > room.replicas).then(|| {
         let text = format!(
-            "it requires {required}, but {} leaves room for {}; ask an admin to raise it (`bellows quota ls`)",
+            "it requires {required}, but {} allows only {}; ask an admin to raise it (`bellows quota ls`)",
             room.describe(),
             room.replicas
         );

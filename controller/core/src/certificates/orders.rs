@@ -183,7 +183,7 @@ fn complete(ctx: &mut LeaderContext<'_>, host: &str, url: String) -> AcmePhase {
 fn report_unconfirmed(ctx: &mut LeaderContext<'_>, node: NodeId, host: &str) {
     let name = ctx.view().node_name(node);
     let text = format!(
-        "{name} has not confirmed the challenge for {host} within {CHALLENGE_WAIT}; the order continues without it"
+        "{name} has not confirmed the challenge for {host} within {CHALLENGE_WAIT}; the certificate request continues without that node"
     );
     ctx.emit(EventKind::Certificate, EventSubject::node(node), Reason::new("challenge_unconfirmed", text));
 }

@@ -180,7 +180,7 @@ fn end_unreported(ctx: &mut LeaderContext<'_>, node: NodeId, reported: &BTreeSet
         true => Reason::new("host_rebooted", "its server restarted"),
         false => Reason::new(
             "not_in_inventory",
-            "the agent does not know it: its start order was lost with the connection, or the agent lost its state",
+            "the agent does not know it: the command to start it was lost with the connection, or the agent lost its state",
         ),
     };
     for slot in ctx.state.replicas_on(node) {

@@ -191,7 +191,7 @@ fn emit_transition(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, transition: T
             Some(exit) if !failures.unhealthy.is_empty() => {
                 format!("attempt {attempt}: {}; {exit}", failures.unhealthy)
             }
-            Some(exit) => format!("attempt {attempt}; the last one ended with: {exit}"),
+            Some(exit) => format!("attempt {attempt}; result of the previous attempt: {exit}"),
             None => format!("attempt {attempt} after a crash"),
         };
         let finished = failures.last_exit == Some(bellows_types::ExitStatus::Code(0)) && failures.unhealthy.is_empty();
@@ -306,7 +306,7 @@ fn resume_stop_for_room(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: 
     }
     let retirement = Retirement {
         cause: RetirementCause::Preempted,
-        reason: Reason::new(ROOM, "another replica needs its room"),
+        reason: Reason::new(ROOM, "another replica needs its capacity"),
         since: ctx.now,
         deadline: ctx.now + ctx.view().stop_times(replica.app).1,
         stage: RetirementStage::Stopping,

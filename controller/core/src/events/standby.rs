@@ -15,11 +15,11 @@ use bellows_types::reason::Reason;
 use bellows_types::report::{StandbyReport, StandbyState};
 use bellows_types::units::Millis;
 
-const NO_ROOM: &str = "a standby replica has no room to wake on its node";
+const NO_ROOM: &str = "a standby replica cannot wake, because its node has no free capacity";
 const SLOW_STOPS: &str = "the wake of a standby replica waits until other replicas on its node have stopped";
 /// A report does not tell which of the two has happened.
 const YIELDED: &str =
-    "its node needed the room to wake another replica, or was cut off and missed the order to wake it";
+    "its node needed the capacity to wake another replica, or was cut off and missed the command to wake it";
 
 pub(super) fn take_from(report: &mut ReplicaReport) -> Option<Box<ReplicaStandby>> {
     let declared = report.reserved;

@@ -160,7 +160,7 @@ impl Model {
             };
         }
         if start.parent.is_some_and(|parent| !self.operations.contains_key(&parent)) {
-            return Err(Refusal::Conflict("the drain has ended".to_owned()));
+            return Err(Refusal::Conflict("the drain is over".to_owned()));
         }
         let Work::Transfer(transfer) = &start.work else { return Ok(None) };
         if !self.nodes.contains_key(&transfer.to) {
@@ -176,9 +176,9 @@ impl Model {
     pub fn check_cancellation(&self, id: OperationId) -> Result<(), Refusal> {
         let operation = self.operation(id).ok_or_else(|| Refusal::unknown_operation(id))?;
         let problem = match operation.phase {
-            phase if phase.has_ended() => format!("has ended: {}", phase.name()),
+            phase if phase.has_ended() => format!("has finished: {}", phase.name()),
             _ if operation.committed => {
-                "has replaced the data and ends in a moment; `bellows orphan ls` lists the earlier data".to_owned()
+                "has replaced the data and finishes in a moment; `bellows orphan ls` lists the earlier data".to_owned()
             }
             _ => return Ok(()),
         };
@@ -248,7 +248,7 @@ fn check_sharing(spec: &AppSpec, known: Option<&App>, users: &VolumeUsers<'_>) -
             users.get(&key).filter(|_| is_new).into_iter().flatten().filter(|(other, _)| ***other != spec.name);
         if let Some((other, _)) = others.find(|(_, shares)| !(**shares && mount.shared)) {
             return Err(Refusal::BadSpec(format!(
-                "volumes[{index}].name: app {other} uses volume {}; choose another name, remove that app (`apply --prune` does so in a project), or release it without the volume first, and wait until that release is complete. If both programs can use the files at once, set `shared: true` in both apps",
+                "volumes[{index}].name: app {other} uses volume {}; choose another name, remove that app (`apply --prune` does so in a project), or apply it without the volume first, and wait until that rollout is complete. If both programs can use the files at once, set `shared: true` in both apps",
                 mount.name
             )));
         }

@@ -75,18 +75,18 @@ pub type ObservedMembers = BTreeMap<u64, ObservedMember>;
 pub enum GroupError {
     #[error("the token is wrong, has expired, or is one for agents; create one with `bellows token --controller`")]
     UnknownToken,
-    #[error("member m{0} has already joined with this token; create another one with `bellows token --controller`")]
+    #[error("controller m{0} has already joined with this token; create another one with `bellows token --controller`")]
     TokenUsed(u64),
-    #[error("member m{0} has the same key; start the new controller with an empty state directory")]
+    #[error("controller m{0} has the same key; start the new controller with an empty state directory")]
     SameKey(u64),
     #[error("the cluster has {MAX_MEMBERS} controllers, which is the limit; remove one with `bellows member remove`")]
     TooMany,
-    #[error("there is no member m{0}; `bellows member list` lists them")]
+    #[error("there is no controller m{0}; `bellows member ls` lists them")]
     UnknownMember(u64),
-    #[error("m{0} is the last voting member; add another controller first, or use `bellows member replace m{0}`")]
+    #[error("m{0} is the last voting controller; add another controller first, or use `bellows member replace m{0}`")]
     LastVoter(u64),
     #[error(
-        "without m{member}, only {reachable} of {voters} voting members would answer, which is no quorum; start or remove the unreachable members first (`bellows member list`)"
+        "without m{member}, only {reachable} of {voters} voting controllers would answer, which is no quorum; start or remove the unreachable controllers first (`bellows member ls`)"
     )]
     QuorumLost { member: u64, reachable: usize, voters: usize },
     #[error("m{0} is the leader and hands over first; retry in a moment")]
@@ -163,28 +163,28 @@ impl GroupState {
             let Some(seen) = observed.get(id) else { continue };
             if member.address != seen.address {
                 member.address.clone_from(&seen.address);
-                return Ok(Some(format!("member m{id} has moved to {}", member.address)));
+                return Ok(Some(format!("controller m{id} has moved to {}", member.address)));
             }
             if let Some(port) = seen
                 .dashboard_port
                 .filter(|port| self.feature_level >= feature_level::ACCOUNTS && member.dashboard_port != Some(*port))
             {
                 member.dashboard_port = Some(port);
-                return Ok(Some(format!("member m{id} has its dashboard on port {port}")));
+                return Ok(Some(format!("controller m{id} has its dashboard on port {port}")));
             }
             if !member.voter && seen.caught_up {
                 member.voter = true;
-                return Ok(Some(format!("member m{id} has caught up and votes")));
+                return Ok(Some(format!("controller m{id} has caught up and votes")));
             }
         }
         let mut replaced = self.members.values().filter(|member| member.voter).filter_map(|member| member.replaces);
         if let Some(id) = replaced.find(|id| self.members.contains_key(id)) {
-            return self.remove(id, leader, observed).map(|()| Some(format!("member m{id} is replaced")));
+            return self.remove(id, leader, observed).map(|()| Some(format!("controller m{id} is replaced")));
         }
         let offered = self.members.keys().map(|id| observed.get(id).map_or(0, |seen| seen.feature_level)).min();
         Ok(offered.filter(|level| *level > self.feature_level).map(|level| {
             self.feature_level = level;
-            format!("all members offer feature level {level}, which is switched on")
+            format!("all controllers offer feature level {level}, which is switched on")
         }))
     }
 }

@@ -161,7 +161,7 @@ impl Operation {
     /// Returns why a request for its subject is refused.
     pub fn lock_message(&self, model: &Model) -> String {
         let (own, id) = (self.describe(model), self.id);
-        format!("{own} has not ended; wait for it (`bellows operation ls`), or run `bellows operation cancel {id}`")
+        format!("{own} has not finished; wait for it (`bellows operation ls`), or run `bellows operation cancel {id}`")
     }
 }
 

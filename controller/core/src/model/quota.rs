@@ -214,7 +214,7 @@ impl Model {
             after = after + QuotaUse::of(least_replicas(spec, known, now), replica_size(spec, known));
             volumes.extend(mounted_sizes(spec));
             if replica_size(spec, known) != spec.resources {
-                subject = format!("until the smaller `resources` of app {} are released, tenant {tenant}", spec.name);
+                subject = format!("until the smaller `resources` of app {} are rolled out, tenant {tenant}", spec.name);
             }
         }
         let others = self.apps_of(tenant).filter(|app| !replaced.contains(&app.id));

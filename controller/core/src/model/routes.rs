@@ -83,7 +83,7 @@ impl Model {
             !access.settings.shared_hosts.contains(*host) && claims.tenants_on(host, &is_ignored).any(excludes)
         })?;
         Some(format!(
-            "routes[{index}]: another tenant has the host {host}. Choose another one, or ask an admin to run `bellows settings add --shared-host {host}`"
+            "routes[{index}]: another tenant has the host name {host}. Choose another one, or ask an admin to run `bellows settings add --shared-host {host}`"
         ))
     }
 

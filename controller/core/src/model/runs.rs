@@ -155,7 +155,7 @@ impl RunRecord {
     pub fn summary(&self) -> String {
         let id = self.id.0;
         match &self.result {
-            None => format!("run {id} has not ended"),
+            None => format!("run {id} has not finished"),
             Some(RunResult { outcome: RunOutcome::Succeeded, .. }) => format!("run {id} succeeded"),
             Some(RunResult { outcome: RunOutcome::Failed, cause }) => format!("run {id} failed: {cause}"),
             Some(RunResult { outcome: RunOutcome::Cancelled, cause }) => format!("run {id} was cancelled: {cause}"),
@@ -295,7 +295,7 @@ impl Model {
         }
         if app.runs.active.len() >= MAX_ACTIVE_RUNS && start.trigger != RunTrigger::BeforeRelease {
             return Err(Refusal::Conflict(format!(
-                "app {name} has {MAX_ACTIVE_RUNS} runs that have not ended, which is the limit; wait, or end some with `bellows job stop`"
+                "app {name} has {MAX_ACTIVE_RUNS} runs that have not finished, which is the limit; wait, or stop some with `bellows job stop`"
             )));
         }
         Ok(app)

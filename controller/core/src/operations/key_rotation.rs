@@ -9,7 +9,7 @@ use crate::task::{Task, TaskResult};
 pub(super) fn next(progress: &mut PhaseProgress) -> Next {
     match (progress.phase, progress.result.take()) {
         (OperationPhase::Distributing, None) => {
-            Next::Run(Task::DistributeKey, "the members store a new key".to_owned())
+            Next::Run(Task::DistributeKey, "the controllers store a new key".to_owned())
         }
         (OperationPhase::Distributing, Some(_)) => Next::Enter(OperationPhase::Resealing),
         // The task is repeated until it finds nothing, which also covers secrets that were set meanwhile.

@@ -23,7 +23,7 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
         StartReason::Rollout => ("take_over", "replaces an outdated replica"),
         StartReason::Rebalance => ("rebalance", "replaces a replica that is moved to even out the cluster"),
         StartReason::Trial => (TRIAL, "tries the new revision"),
-        StartReason::Allowance => (ALLOWANCE, "wakes the app on a node with an allowance"),
+        StartReason::Allowance => (ALLOWANCE, "wakes the app on a node that may start a replica without the leader"),
         StartReason::Standby => ("standby", "started in the background for the standby"),
     };
     let PlacementDecision { rank, load, load_age, runner_up, .. } = decision;
@@ -53,7 +53,7 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
             }
         }
         None if matches!(decision.reason, StartReason::Allowance | StartReason::Rebalance) => {}
-        None => text.push_str(", no other node had room"),
+        None => text.push_str(", no other node had capacity"),
     }
     if decision.for_image {
         text.push_str(" but without the image");

@@ -90,7 +90,7 @@ impl Rejections {
         let remedy = main_cause.map_or("", |(filter, rejected)| short_remedy(*filter, rejected.is_memory_measured));
         let is_full = [Filter::Cpu, Filter::Memory].iter().any(|filter| self.0.contains_key(filter));
         let remedy = match is_full && !spec.mounts.volumes.is_empty() {
-            _ if view.state.promised.has_app(app) => "Replicas that make room for it are finishing their work",
+            _ if view.state.promised.has_app(app) => "Replicas that free capacity for it are finishing their work",
             true => "Stop other replicas on the node of its volumes, lower `resources`, or run `bellows volume move`",
             false => remedy,
         };
@@ -132,8 +132,8 @@ impl RejectedNodes {
             Filter::Draining => "draining".to_owned(),
             Filter::NotUp => "not connected".to_owned(),
             Filter::Constraint(at) => spec.constraints.get(at).map_or_else(String::new, unmet),
-            Filter::Promised => "whose room is kept for another app".to_owned(),
-            Filter::DelayedWake => "where its standby replica waits for room to wake".to_owned(),
+            Filter::Promised => "whose capacity is reserved for another app".to_owned(),
+            Filter::DelayedWake => "where its standby replica waits for capacity to wake".to_owned(),
             Filter::Cpu => format!("with too little CPU ({} requested, at most {} free)", requested.cpu, self.free.cpu),
             Filter::Memory => {
                 let source = if self.is_memory_measured { "expected from measurements" } else { "requested" };
@@ -147,7 +147,7 @@ impl RejectedNodes {
             Filter::Spread => {
                 format!("where one more replica would exceed the spread over \"{label}\"")
             }
-            Filter::RejectedRecently => "that just rejected a replica for lack of room".to_owned(),
+            Filter::RejectedRecently => "that just rejected a replica for lack of capacity".to_owned(),
         }
     }
 
@@ -159,7 +159,7 @@ impl RejectedNodes {
             Filter::OldAgent => format!("upgrade the agent of {first}{others}"),
             Filter::DiskFull => format!("free space on the disk of the agent's state folder on {first}{others}"),
             Filter::Cordoned => format!("run `bellows uncordon {first}`{others}"),
-            Filter::Draining => format!("run `bellows uncordon {first}` to end the drain{others}"),
+            Filter::Draining => format!("run `bellows uncordon {first}` to cancel the drain{others}"),
             Filter::NotUp => {
                 format!("check that the server and its agent run (`bellows explain {first}`)")
             }
@@ -184,7 +184,9 @@ impl RejectedNodes {
             ),
             Filter::MaxPerNode => "raise `max_per_node`, or add nodes".to_owned(),
             Filter::NoSpreadLabel => "start these agents with that label (`--label`), or change `spread.by`".to_owned(),
-            Filter::Spread => "free room in the other zones, raise `max_skew`, or set `when_full: relax`".to_owned(),
+            Filter::Spread => {
+                "free capacity in the other zones, raise `max_skew`, or set `when_full: relax`".to_owned()
+            }
             Filter::RejectedRecently => "it is retried in a moment; `bellows nodes` shows exhausted limits".to_owned(),
         }
     }
@@ -243,7 +245,7 @@ fn short_remedy(filter: Filter, is_memory_measured: bool) -> &'static str {
         Filter::Memory => "Add a node, or lower `resources.memory` or the number of replicas",
         Filter::MaxPerNode => "Add nodes, or raise `max_per_node`",
         Filter::NoSpreadLabel | Filter::Spread => {
-            "Free room in the other zones, raise `max_skew`, or set `when_full: relax`"
+            "Free capacity in the other zones, raise `max_skew`, or set `when_full: relax`"
         }
         Filter::RejectedRecently => "It is retried in a moment",
     }

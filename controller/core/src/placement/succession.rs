@@ -69,7 +69,7 @@ pub fn obstacle(view: &ClusterView<'_>, app: AppId) -> Option<String> {
         Obstacle::NoRoom => {
             let Resources { cpu, memory } = newest.spec.resources;
             format!(
-                "has no room for {cpu} CPU and {memory} memory. Lower `resources`, stop other replicas there (see `bellows explain {name}`)"
+                "has no capacity for {cpu} CPU and {memory} memory. Lower `resources`, stop other replicas there (see `bellows explain {name}`)"
             )
         }
     };

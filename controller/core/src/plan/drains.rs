@@ -60,6 +60,6 @@ fn stop_queue_worker(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
         return ctx.plan_at(replica.app, at);
     }
     let node = view.node_name(replica.node);
-    let text = format!("node {node} is being drained, and a further job might not end before its deadline");
+    let text = format!("node {node} is being drained, and a further job might not finish before its deadline");
     retire(ctx, slot, RetirementCause::Drained, Reason::new("drained", text), None);
 }

@@ -101,7 +101,8 @@ pub fn evict_standby_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
             .map(|(slot, _)| slot)
     });
     if let Some(slot) = victim {
-        let text = format!("it is in standby, and the trial of revision {} needs its place", declared.current.number);
+        let text =
+            format!("it is in standby, and the test replica of revision {} needs its place", declared.current.number);
         retire(ctx, slot, RetirementCause::Surplus, Reason::new(ROOM, text), None);
     }
 }
@@ -143,6 +144,6 @@ fn evict(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, revision: &Revision) {
     let replica = ctx.state.replicas.at(slot);
     let code =
         if replica.role == ReplicaRole::Current && !replica.observed.ready { UNREADY_FOR_TRIAL } else { "make_way" };
-    let text = format!("makes room for revision {}: no node has room for another replica", revision.number);
+    let text = format!("frees capacity for revision {}: no node has capacity for another replica", revision.number);
     retire(ctx, slot, RetirementCause::Outdated, Reason::new(code, text), None);
 }

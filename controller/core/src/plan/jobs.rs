@@ -55,8 +55,8 @@ fn cause_to_skip(
         return Some(format!("it is more than {MISSED_AFTER} late"));
     }
     if declared.runs.active.len() >= MAX_ACTIVE_RUNS {
-        return Some(format!("{MAX_ACTIVE_RUNS} runs have not ended, which is the limit"));
+        return Some(format!("{MAX_ACTIVE_RUNS} runs have not finished, which is the limit"));
     }
     let earlier = view.model.active_runs(declared).find(|run| run.is_declared())?;
-    (schedule.overlap == Overlap::Skip).then(|| format!("run {} has not ended", earlier.id.0))
+    (schedule.overlap == Overlap::Skip).then(|| format!("run {} has not finished", earlier.id.0))
 }

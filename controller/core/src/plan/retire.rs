@@ -85,7 +85,7 @@ fn retirement_reason(view: &ClusterView<'_>, slot: ReplicaSlot, current: bool) -
 fn cost_text(replica: &Replica) -> String {
     match retirement_cost(replica) {
         RetirementCost::NeverReady => "it was never ready".to_owned(),
-        RetirementCost::Parked => "it is already parked".to_owned(),
+        RetirementCost::Parked => "it is already parked and gets no new requests".to_owned(),
         RetirementCost::Unready => "it is not ready".to_owned(),
         RetirementCost::Idle(Reverse(seconds)) => format!("it has been idle for {seconds} s"),
         RetirementCost::Busy(requests) => {
@@ -437,7 +437,7 @@ pub fn stop_discarded(ctx: &mut LeaderContext<'_>, app: AppId) {
                 ),
                 None => Reason::new(
                     "orphan_removed",
-                    "it belongs to no recorded app or release, and an operator has removed or replaced it",
+                    "it belongs to no recorded app or revision, and an operator has removed or replaced it",
                 ),
             };
             let deadline = ctx.now + workers::time_when_discarded(&ctx.view(), replica);

@@ -82,7 +82,7 @@ fn spec_to_return_to(view: &ClusterView<'_>, declared: &App, good: &Revision) ->
         Scale::Auto(policy) => &mut policy.min,
     };
     let above_quota =
-        (*least > room).then(|| format!("{} of its {least} replicas (the quota has no room)", *least - room));
+        (*least > room).then(|| format!("{} of its {least} replicas (the quota allows no more)", *least - room));
     *least = (*least).min(room);
     let (free, taken) = split_taken_routes(view, &spec);
     spec.traffic.routes = free;

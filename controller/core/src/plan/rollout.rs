@@ -87,7 +87,8 @@ pub fn blockers(view: &ClusterView<'_>, app: AppId) -> String {
     texts.extend(status.unplaced.as_ref().map(|unplaced| unplaced.text.clone()));
     if let Some(retry) = status.backoff.delay.next_retry(view.now) {
         let crashes = count(status.backoff.delay.level, "time", "times");
-        texts.push(format!("new replicas ended early {crashes} in a row, the next one starts in {}", retry - view.now));
+        texts
+            .push(format!("new replicas exited early {crashes} in a row, the next one starts in {}", retry - view.now));
     }
     if counts.current > counts.current_ready {
         let unready = count(counts.current - counts.current_ready, "new replica is", "new replicas are");

@@ -184,18 +184,17 @@ fn obstacle(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> Option<S
         return Some("its volume, which is being moved or restored".to_owned());
     }
     if let Some(limit) = quota::limit_of_run(view, declared) {
-        return Some(format!("room in {}", limit.describe()));
+        return Some(format!("quota (the run does not fit into {})", limit.describe()));
     }
     let must_be_alone = run.trigger == RunTrigger::BeforeRelease && owner.is_stopped_for_run();
     if has_replicas(run.id) || (must_be_alone && (has_replicas(run.app) || view.may_miss_replicas())) {
-        return Some("the end of earlier replicas".to_owned());
+        return Some("earlier replicas to stop".to_owned());
     }
     if let Some(replica) = unrecorded_run(view, declared).filter(|_| run.is_declared() && !owner.allows_overlap()) {
         return Some(format!("replica {}, a run from before the restore; `bellows orphan ls` lists it", replica.id));
     }
     let first = view.model.active_runs(owner).find(|other| other.is_declared())?;
-    (run.is_declared() && first.id < run.id && !owner.allows_overlap())
-        .then(|| format!("the end of run {}", first.id.0))
+    (run.is_declared() && first.id < run.id && !owner.allows_overlap()).then(|| format!("run {} to finish", first.id.0))
 }
 
 /// Returns a run of the same app that began after the restored backup was made.

@@ -303,7 +303,7 @@ fn retire_extra(ctx: &mut LeaderContext<'_>, declared: &App) {
     let is_missed = view.state.apps.get(&app).is_some_and(|status| status.counts.current < view.wanted(app));
     let reason = |(place, (slot, replica)): (u32, (ReplicaSlot, &Replica))| match replica.standby_state() {
         Some(StandbyState::NoRoom) if is_missed && excludes_others(replica) => {
-            Some((slot, Reason::new(ROOM, "its node has no room to wake it")))
+            Some((slot, Reason::new(ROOM, "its node has no capacity to wake it")))
         }
         _ if view.is_paused(declared) => Some((slot, Reason::new(SCALE_DOWN, view.pause_cause(declared)?))),
         _ if place >= target => Some((slot, Reason::new(SCALE_DOWN, format!("{target} wanted in standby")))),
@@ -330,7 +330,7 @@ pub fn refill_obstacle(view: &ClusterView<'_>, declared: &App) -> Option<&'stati
         || (declared.stops_first() && counts.leaving() + counts.lost > 0);
     Some(match () {
         () if view.may_miss_replicas() => "not all nodes have reported to this leader yet",
-        () if is_replacing || declared.serving().spec.standby().is_none() => "a release or a drain is under way",
+        () if is_replacing || declared.serving().spec.standby().is_none() => "a rollout or a drain is under way",
         () if status.is_backing_off(view.now) => "replicas have crashed",
         () if counts.current_ready < view.wanted(declared.id) || status.unplaced.is_some() => {
             "replicas for service come first"

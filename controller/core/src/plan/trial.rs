@@ -130,9 +130,12 @@ fn end_trials(ctx: &mut LeaderContext<'_>, app: AppId, role: ReplicaRole, count:
         let replica = ctx.state.replicas.at(slot);
         let text = match drain_deadline(&ctx.view(), replica.node) {
             Some(_) => {
-                format!("node {} is being drained; it has not passed its trial", ctx.view().node_name(replica.node))
+                format!(
+                    "node {} is being drained; this test replica has not passed its test",
+                    ctx.view().node_name(replica.node)
+                )
             }
-            None => "the trial of its revision is over".to_owned(),
+            None => "the test of its revision is over".to_owned(),
         };
         retire(ctx, slot, RetirementCause::Outdated, Reason::new("trial_over", text), None);
     }
@@ -292,7 +295,7 @@ pub fn failed(ctx: &mut LeaderContext<'_>, app: AppId, why: Reason) {
     status.trial.replaces_one = false;
     status.trial.runs_alone_until = Timestamp(0);
     let is_news = status.trial.failure.as_ref() != Some(&why);
-    let text = format!("the trial of revision {number} failed: {why}; revision {good} keeps running");
+    let text = format!("the test of revision {number} failed: {why}; revision {good} keeps running");
     status.trial.failure = Some(why);
     if is_news {
         ctx.emit(EventKind::Rollout, EventSubject::app(app), Reason::new("trial_failed", text));

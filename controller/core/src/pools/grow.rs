@@ -218,7 +218,7 @@ impl Growth {
                 self.additions.push((
                     at,
                     supplies[at].take_bin(),
-                    format!("replicas of {}/{} need room", spec.tenant, spec.name),
+                    format!("replicas of {}/{} need capacity", spec.tenant, spec.name),
                 ));
             }
             placed += 1;
@@ -227,7 +227,7 @@ impl Growth {
             supplies.iter().zip(mismatches).map(|(supply, mismatch)| mismatch.unwrap_or_else(|| supply.obstacle()));
         let obstacles = obstacles.filter(|_| placed < count && packing.has_checks_left());
         let coming = (placed > 0)
-            .then(|| format!("{placed} will fit on servers that are starting, or in room that is being freed"));
+            .then(|| format!("{placed} will fit on servers that are starting, or in capacity that is being freed"));
         coming.into_iter().chain(obstacles).collect::<Vec<_>>().join("; ")
     }
 }

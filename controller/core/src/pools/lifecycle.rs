@@ -139,7 +139,7 @@ impl ServerJudge<'_> {
         let (view, node) = (&self.view, server.node?);
         let is_empty = view.state.node(node)?.replicas.is_empty() && view.is_connected(node);
         let is_stuck = !is_empty && view.now >= record.since + LONGEST_DRAIN;
-        let why_kept = self.data.obstacle(view, node).or(is_stuck.then_some("its drain does not end"));
+        let why_kept = self.data.obstacle(view, node).or(is_stuck.then_some("its drain does not finish"));
         if let Some(why) = why_kept.filter(|_| record.phase == ServerPhase::Draining) {
             return Some(ServerAction::Propose(PoolStep::Keep, why.to_owned()));
         }

@@ -114,7 +114,9 @@ impl OpenTotals {
 pub(crate) fn why_pinned(view: &ClusterView<'_>, data: &NodesWithData, node: NodeId) -> Option<&'static str> {
     let why = |replica: &Replica| match view.spec_of(&replica.origin()) {
         _ if replica.ownership == OwnershipStatus::Orphan => Some("it runs a replica of an unknown app"),
-        Some(spec) if spec.mounts.has_writable_host_folder() => Some("a replica writes to a folder of the host"),
+        Some(spec) if spec.mounts.has_writable_host_folder() => {
+            Some("a replica writes to a folder of the node (`host_folders`)")
+        }
         _ if view.model.active_run(replica.app).is_some() => Some("a job runs there"),
         _ if view.model.apps.get(&replica.app).is_some_and(|app| view.is_single_server(app)) => {
             Some("it runs the only replica of an app with a TCP port")
@@ -190,7 +192,7 @@ pub(super) fn carry_out(ctx: &mut LeaderContext<'_>, unneeded: Vec<Vec<String>>)
         pool.unneeded_since.drain(..due);
         for key in keys.into_iter().take(due) {
             let step = PoolStep::Drain { deadline: now + LONGEST_DRAIN + LONGEST_DRAIN };
-            propose(ctx, key, step, format!("the other nodes have had room for its replicas for {wait}"));
+            propose(ctx, key, step, format!("the other nodes have had capacity for its replicas for {wait}"));
         }
     }
 }

@@ -174,7 +174,7 @@ fn waiting_reason(view: &ClusterView<'_>, app: AppId) -> String {
     let crashed = status.terminated.back().filter(|_| status.backoff.delay.is_pending(view.now));
     match (crashed, counts.current + counts.outdated) {
         (Some(last), _) => format!("its replicas crash: {}", last.why),
-        (None, 0) if counts.standby > 0 => "its standby replica is still starting, or waits for room".to_owned(),
+        (None, 0) if counts.standby > 0 => "its standby replica is still starting, or waits for capacity".to_owned(),
         (None, 0) if view.wanted(app) == 0 => "it is scaled to 0 replicas".to_owned(),
         (None, 0) => "its first replica is about to start".to_owned(),
         (None, starting) => {

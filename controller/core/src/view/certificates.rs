@@ -134,7 +134,7 @@ fn ordered(view: &ClusterView<'_>, host: &str, changed: Timestamp) -> Descriptio
         Some(failure) => (
             not_after,
             CertificateCondition::Failing,
-            format!("{has}, and its last order failed: {}; {next}", failure.cause),
+            format!("{has}, and the last certificate request failed: {}; {next}", failure.cause),
         ),
         None => (not_after, condition, format!("{has}; {next}")),
     }
@@ -142,16 +142,16 @@ fn ordered(view: &ClusterView<'_>, host: &str, changed: Timestamp) -> Descriptio
 
 fn next_step(view: &ClusterView<'_>, host: &str, due: Timestamp) -> String {
     match view.state.certificates.orders.get(host).map(|order| &order.phase) {
-        None if due > view.now => format!("the next order is at {}", due.utc()),
-        None => format!("an order waits, because {}", obstacle(view).unwrap_or("others are running")),
+        None if due > view.now => format!("the next certificate request is at {}", due.utc()),
+        None => format!("a certificate request waits, because {}", obstacle(view).unwrap_or("others are running")),
         Some(AcmePhase::Publishing { version, .. }) => match nodes_without_challenge(view, *version).first() {
-            Some(node) => format!("an order waits until {} answers its challenge", view.node_name(*node)),
-            None => "the nodes answer the challenge of an order".to_owned(),
+            Some(node) => format!("a certificate request waits until {} answers its challenge", view.node_name(*node)),
+            None => "the nodes answer the challenge of a certificate request".to_owned(),
         },
-        Some(AcmePhase::Completing(_)) => "the authority validates an order".to_owned(),
+        Some(AcmePhase::Completing(_)) => "the authority validates a certificate request".to_owned(),
         Some(AcmePhase::Recording(AcmeChange::Host(_, AcmeHostChange::Issued(_) | AcmeHostChange::Failed(_)), _)) => {
-            "an order has just ended".to_owned()
+            "a certificate request has just finished".to_owned()
         }
-        Some(_) => format!("an order is being placed at {}", view.model.acme.settings.directory()),
+        Some(_) => format!("a certificate request is being sent to {}", view.model.acme.settings.directory()),
     }
 }

@@ -111,12 +111,12 @@ impl View<'_> {
         for retry in status.backoff.delay.retry_at.iter().filter(|at| **at > now) {
             let level = status.backoff.delay.level;
             facts.push(format!(
-                "replicas that ended early, in a row: {level}; the next replica starts in {}",
+                "replicas that exited early, in a row: {level}; the next replica starts in {}",
                 *retry - now
             ));
         }
         if status.is_worker && status.counts.stopping > 0 {
-            facts.push(format!("{} stopping, and may keep room and volumes for up to {} to finish a job. If one hangs, run `bellows kill REPLICA`, or apply a lower `drain_deadline`", count(status.counts.stopping, "worker is", "workers are"), status.drain_deadline));
+            facts.push(format!("{} stopping, and may keep capacity and volumes for up to {} to finish a job. If one hangs, run `bellows kill REPLICA`, or apply a lower `drain_deadline`", count(status.counts.stopping, "worker is", "workers are"), status.drain_deadline));
         }
         let hidden = status.assumed.saturating_sub(status.counts.alive());
         if hidden > 0 && !state.is_accounted() {
@@ -131,7 +131,7 @@ impl View<'_> {
             ));
         }
         if !state.has_quorum {
-            facts.push("no quorum: nothing is ordered. Check the other controllers".to_owned());
+            facts.push("no quorum: no commands are sent to agents. Check the other controllers".to_owned());
         }
         if self.model().observing {
             facts.push("the cluster was restored from a backup and only observes".to_owned());
@@ -166,7 +166,7 @@ impl View<'_> {
             format!("{id} moves to {}, because {}", self.node_name(one.to), one.reason.text)
         };
         let facts: Vec<String> = status.moves.running.iter().map(line).collect();
-        let answer = "rebalancing replaces them; each ends when its replacement is ready and it is idle";
+        let answer = "rebalancing replaces them; each is stopped when its replacement is ready and it is idle";
         (!facts.is_empty()).then(|| Answer::new("Why do replicas move?", answer, facts))
     }
 
@@ -178,7 +178,7 @@ impl View<'_> {
             false => format!("{} known", count(known as u64, "replica is", "replicas are")),
         };
         let lines = status.terminated.iter().rev().take(listed).map(|one| self.terminated_line(one)).collect();
-        Some(Answer::new("Which replicas ended, and why?", answer, lines))
+        Some(Answer::new("Which replicas exited or were stopped, and why?", answer, lines))
     }
 
     fn explain_unplaced(&self, id: AppId, status: &AppStatus) -> Option<Answer> {
@@ -195,7 +195,7 @@ impl View<'_> {
             if unplaced.rejections.is_some() { self.rejections_now(id, unplaced.trial)? } else { Vec::new() };
         facts.extend(self.state()?.pools.notes.get(&id).filter(|note| !note.is_empty()).cloned());
         if self.state()?.awaiting_room.contains(&id) {
-            facts.push("replicas of other apps are ending to make room".to_owned());
+            facts.push("replicas of other apps are being stopped to free capacity".to_owned());
         }
         if unplaced.rejected_nodes > 0 {
             facts.extend(self.longest_stop(id, unplaced.trial));
@@ -226,11 +226,11 @@ impl View<'_> {
         let (id, node) = (oldest.id, self.node_name(oldest.node));
         if view.model.apps.get(&oldest.app).is_some_and(|other| other.current.spec.tenant != spec.tenant) {
             return Some(format!(
-                "a replica of another app is stopping on {node}, and keeps its room until it has ended"
+                "a replica of another app is stopping on {node}, and keeps its capacity until it has exited"
             ));
         }
         Some(format!(
-            "replica {id} on {node} is stopping, and keeps its room until it has ended; if it hangs, run `bellows kill {id}`"
+            "replica {id} on {node} is stopping, and keeps its capacity until it has exited; if it hangs, run `bellows kill {id}`"
         ))
     }
 }

@@ -65,7 +65,7 @@ impl View<'_> {
         let fact = |(app, KeptAmount { lacking, .. })| {
             let spec = &self.model().apps.get(&app).filter(|_| lacking != Resources::default())?.current.spec;
             Some(format!(
-                "{} CPU and {} memory are kept for app {}/{}, which has no replica in them now",
+                "{} CPU and {} memory are reserved for app {}/{}, whose replicas do not use this capacity now",
                 lacking.cpu, lacking.memory, spec.tenant, spec.name
             ))
         };
@@ -73,7 +73,10 @@ impl View<'_> {
             self.cluster().into_iter().flat_map(|cluster| cluster.state.promised.on(id)).filter_map(|promise| {
                 let spec = &self.model().apps.get(&promise.app)?.current.spec;
                 let replicas = count(promise.replicas, "replica", "replicas");
-                Some(format!("room that is being freed is kept for {replicas} of app {}/{}", spec.tenant, spec.name))
+                Some(format!(
+                    "capacity that is being freed is reserved for {replicas} of app {}/{}",
+                    spec.tenant, spec.name
+                ))
             });
         kept.filter_map(fact).chain(promised).collect()
     }
@@ -94,7 +97,10 @@ fn overload_fact(status: &NodeStatus) -> Option<String> {
     }
     let machine = status.measured.machine_cpu.filter(|busy| *busy > load);
     let cause = machine.map(|busy| format!(", because all programs on its machine use {busy} of the CPU"));
-    Some(format!("overloaded{}: replicas start here only when no lighter node has room", cause.unwrap_or_default()))
+    Some(format!(
+        "overloaded{}: replicas start here only when no less loaded node has capacity",
+        cause.unwrap_or_default()
+    ))
 }
 
 fn liveness_word(liveness: Liveness) -> &'static str {

@@ -32,14 +32,14 @@ impl View<'_> {
         let mut facts = vec![format!("state: {}", state_word(replica))];
         facts.extend(super::standby::replica_facts(replica));
         if let Some(exit) = observed.failures().last_exit {
-            facts.push(format!("attempt {}; the last one ended with: {exit}", observed.attempt));
+            facts.push(format!("attempt {}; result of the previous attempt: {exit}", observed.attempt));
         }
         if !observed.failures().unhealthy.is_empty() {
             let when = if observed.ready { "was unhealthy" } else { "unhealthy" };
             facts.push(format!("{when}: {}", observed.failures().unhealthy));
         }
         if let Some(order) = replica.start_order {
-            facts.push(format!("its agent has not acknowledged start order {order} yet; its resources are reserved"));
+            facts.push(format!("its agent has not acknowledged start command {order} yet; its resources are reserved"));
         }
         if let Some(retirement) = &replica.retirement {
             let left = retirement.deadline - self.now();
@@ -67,7 +67,7 @@ impl View<'_> {
             format!("on node {node} at {at}, revision {}", terminated.revision),
             format!("why it ran there: {placed}"),
         ];
-        let question = format!("Why did {} of {} end?", terminated.id, self.app_name(terminated.app));
+        let question = format!("Why did {} of {} stop?", terminated.id, self.app_name(terminated.app));
         Answer::new(question, exit_with_reason(terminated.exit, &terminated.why), facts)
     }
 

@@ -62,7 +62,7 @@ impl<'a> View<'a> {
             nodes => format!("ready on {}", count(nodes as u64, "node", "nodes")),
         };
         let mut facts = vec![format!("{} is pinned to {digest}", spec.image)];
-        facts.extend((!kept.is_empty()).then(|| format!("kept on {} for starts from zero", kept.join(" and "))));
+        facts.extend((!kept.is_empty()).then(|| format!("kept on {} for cold starts", kept.join(" and "))));
         let pull = |node: &NodeId| {
             images.pull(*node, digest).map(|pull| format!("{} pulls it: {pull}", self.node_name(*node)))
         };

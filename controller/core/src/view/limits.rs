@@ -37,7 +37,7 @@ impl View<'_> {
         let run = waiting.next()?;
         let limit = quota::limit_of_run(&cluster, self.model().apps.get(&run.id)?)?.describe();
         let text = format!(
-            "run {} has waited since {} for room in {limit}; ask an admin to raise it (`bellows quota ls`), or scale down other apps of the tenant",
+            "run {} has waited since {}, because it does not fit into {limit}; ask an admin to raise it (`bellows quota ls`), or scale down other apps of the tenant",
             run.id.0,
             run.changed_at.utc()
         );
@@ -63,7 +63,7 @@ impl View<'_> {
         let limit = match self.bounds_source(app) {
             BoundsSource::Policy => format!("policy.max is {max}; raise it in the app file"),
             BoundsSource::Schedule => format!("the schedule allows {max} now; raise its `max`"),
-            BoundsSource::Override { .. } => format!("an override sets {max}; `bellows scale --resume` ends it"),
+            BoundsSource::Override { .. } => format!("an override sets {max}; `bellows scale --resume` cancels it"),
         };
         Reason::new("at_max", format!("the load requires {}, but {limit}", count(required, "replica", "replicas")))
     }

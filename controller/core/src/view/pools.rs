@@ -96,7 +96,7 @@ fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, serve
     });
     match (server.state, pinned) {
         (_, Some(why)) => format!("it stays, because {why}"),
-        (PoolServerState::Starting, _) => format!("ordered {age} ago; it has {} to join", pool.spec.join_timeout),
+        (PoolServerState::Starting, _) => format!("requested {age} ago; it has {} to join", pool.spec.join_timeout),
         (PoolServerState::Failed, _) => {
             server.record.and_then(|record| creation_failure(view, pool, server.key, record)).unwrap_or_default()
         }

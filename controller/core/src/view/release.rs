@@ -52,7 +52,7 @@ impl View<'_> {
                 let inherited = ended.filter(|end| replica.since >= end.at).map(|end| (end.streak, end.exit));
                 let (streak, exit) =
                     own.into_iter().chain(inherited).find(|(streak, _)| streak.is_ongoing(observed.running_for))?;
-                Some(format!("replicas keep ending: {} times in a row, the last time: {exit}", streak.count))
+                Some(format!("replicas keep exiting: {} times in a row, the last time: {exit}", streak.count))
             },
         )
     }
@@ -110,7 +110,7 @@ impl View<'_> {
         let text = self.failure(status, ReplicaRole::Trial);
         let code = if text.is_some() { "trial_failing" } else { "on_trial" };
         let state = text.unwrap_or_else(|| self.trial_progress(declared, status));
-        Reason::new(code, format!("revision {number} is on trial: {state}; revision {good} serves until it works"))
+        Reason::new(code, format!("revision {number} is being tested: {state}; revision {good} serves until it works"))
     }
 
     fn trial_progress(&self, declared: &App, status: &AppStatus) -> String {
@@ -118,15 +118,22 @@ impl View<'_> {
         let min_ready = declared.current.spec.min_ready.unwrap_or(self.core.config().limits.min_ready);
         match trial {
             Some(replica) if replica.observed.ready => {
-                format!("its replica has been ready for {} of {min_ready}", self.now() - replica.observed.ready_since)
+                format!(
+                    "its test replica has been ready for {} of {min_ready}",
+                    self.now() - replica.observed.ready_since
+                )
             }
             Some(replica) => {
-                self.pull_of(declared, replica).unwrap_or_else(|| "its replica is not ready yet".to_owned())
+                self.pull_of(declared, replica).unwrap_or_else(|| "its test replica is not ready yet".to_owned())
             }
-            None if declared.wanted == 0 => "it starts with the app's next replica".to_owned(),
-            None if self.may_miss_replicas() => "it starts when all nodes have reported to the new leader".to_owned(),
-            None if status.unplaced.is_some() => "its replica waits for room, as others of the app do".to_owned(),
-            None => "its replica is about to start".to_owned(),
+            None if declared.wanted == 0 => "the test starts with the app's next replica".to_owned(),
+            None if self.may_miss_replicas() => {
+                "the test starts when all nodes have reported to the new leader".to_owned()
+            }
+            None if status.unplaced.is_some() => {
+                "its test replica waits for capacity, as other replicas of the app do".to_owned()
+            }
+            None => "its test replica is about to start".to_owned(),
         }
     }
 

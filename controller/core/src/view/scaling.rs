@@ -41,7 +41,7 @@ impl View<'_> {
         let (took, spec) = (status.start_time?, &self.model().apps.get(&id)?.current.spec);
         let held = hold_time(spec.traffic.hold, status, &self.core.config().limits);
         let holding =
-            if spec.ports.is_empty() { String::new() } else { format!("; requests are held for up to {held}") };
+            if spec.ports.is_empty() { String::new() } else { format!("; requests are queued for up to {held}") };
         Some(format!("start: a replica is ready after {took}{holding}"))
     }
 
@@ -63,7 +63,7 @@ impl View<'_> {
             (count(status.counts.alive() - status.counts.standby, "replica", "replicas"), status.counts.in_flight);
         vec![
             format!("requests: {in_flight} in flight in {replicas}"),
-            format!("requests held: {held}; {ingresses} reporting{age}"),
+            format!("requests queued: {held}; {ingresses} reporting{age}"),
         ]
     }
 
@@ -107,7 +107,8 @@ impl View<'_> {
 }
 
 fn automatic_grace_fact(scaling: &ScalingState) -> String {
-    let for_start = format!("idle_grace: auto is {} for a start of {}", scaling.idle_grace, scaling.reading.start_time);
+    let for_start =
+        format!("idle_grace: auto is {} for a start time of {}", scaling.idle_grace, scaling.reading.start_time);
     let gaps = scaling.gaps.longest().map(|gap| format!(", which came up to {gap} apart,")).unwrap_or_default();
     match idle_grace::for_bursts(scaling.reading.start_time, &scaling.gaps) {
         Some(kept) => format!("{for_start}; the replicas of bursts{gaps} are kept for {kept}"),
@@ -120,7 +121,7 @@ fn bounds_fact(scaling: &ScalingState, bounds: &Autoscaling) -> String {
     let largest = required - bounds.spare.min(required);
     let is_lowered = scaling.bounds.without_quota.is_some_and(|(_, max)| bounds.max < max);
     let limited = match required {
-        _ if is_lowered => format!("its tenant's quota leaves room for {}", bounds.max),
+        _ if is_lowered => format!("its tenant's quota allows only {}", bounds.max),
         _ if scaling.bounds.source != BoundsSource::Policy => {
             format!("between {} and {} for now, instead of the policy's bounds", bounds.min, bounds.max)
         }
@@ -138,7 +139,7 @@ fn overdue_fact(scaling: &ScalingState) -> Option<String> {
 
 fn yielding_fact(scaling: &ScalingState, bounds: &Autoscaling) -> Option<String> {
     let most = scaling.reading.most_while_yielding.filter(|most| *most < scaling.reading.required(bounds.spare))?;
-    Some(format!("its requests get no answers, and another app waits for its room: the count rises only to {most}"))
+    Some(format!("its requests get no answers, and another app waits for its capacity: the count rises only to {most}"))
 }
 
 fn filled_fact(scaling: &ScalingState, bounds: &Autoscaling) -> Option<String> {
@@ -154,7 +155,7 @@ fn unreadable_fact(scaling: &ScalingState, starting: u32) -> Option<String> {
     }
     if unreadable > 0 && unreadable == starting {
         let replicas = count(starting, "replica is", "replicas are");
-        return Some(format!("{replicas} not ready yet: the count does not fall during a start"));
+        return Some(format!("{replicas} not ready yet: the count does not fall while a replica starts"));
     }
     let sources = count(unreadable, "replica or ingress", "replicas and ingresses");
     (unreadable > 0).then(|| format!("{sources} cannot be read at the moment: the count does not fall meanwhile"))

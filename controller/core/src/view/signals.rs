@@ -38,7 +38,9 @@ impl View<'_> {
         facts.extend(scaling.bounds.windows.iter().map(window_fact));
         facts.extend(declared.override_at(self.now()).map(|one| {
             let (replicas, left) = (one.replicas, one.until - self.now());
-            format!("override: {replicas} instead of the policy for another {left}; `bellows scale --resume` ends it")
+            format!(
+                "override: {replicas} instead of the policy for another {left}; `bellows scale --resume` cancels it"
+            )
         }));
         facts
     }

@@ -102,7 +102,7 @@ impl<'a> View<'a> {
             row.ready, row.declared, row.preparing, row.reserved, row.saved
         );
         let mut facts = Vec::new();
-        let start = self.start_time(status).map(|time| format!("a start takes {time}"));
+        let start = self.start_time(status).map(|time| format!("a cold start takes {time}"));
         let wake = row.wake_time.map(|time| {
             format!("the latest of {} took {time} until the answer began", count(row.wakes.max(1), "wake", "wakes"))
         });
@@ -164,14 +164,15 @@ impl<'a> View<'a> {
         } else if usable().all(|node| has_reached_max_per_node(&cluster, declared.id, node, spec)) {
             "every node that the app may use has reached `max_per_node`, which counts standby replicas".to_owned()
         } else if status.standby.awaits_other_starts {
-            "no node has room for a start yet; recent starts in the background may still free some".to_owned()
+            "no node has capacity to start a standby replica yet; recent starts in the background may still free some"
+                .to_owned()
         } else {
             let expected =
                 UnusedMemoryFilter::for_background(&cluster, declared.id, declared.serving()).expected_memory;
             let expected = expected.map(|memory| format!(", and {memory} of unused memory beside the node's margin"));
             let which = if spec.spread.is_some() { "that its `spread` allows" } else { "that the app may use" };
             format!(
-                "no node {which} has room for a start, which needs the full reservation{}",
+                "no node {which} has capacity to start a standby replica, which needs the full reservation{}",
                 expected.unwrap_or_default()
             )
         };
@@ -185,7 +186,7 @@ impl<'a> View<'a> {
         let start = self.start_time(status).filter(|start| is_suited && *start >= SLOW_START)?;
         let starts = count(status.standby.awaited_starts, "start", "starts");
         let answer = format!(
-            "yes: requests have waited for {starts}, and a start takes {start}. With `standby: 1` in the policy, a request wakes a started replica in milliseconds"
+            "yes: requests have waited for {starts}, and a cold start takes {start}. With `standby: 1` in the policy, a request wakes a started replica in milliseconds"
         );
         Some(Answer::new("Would standby replicas help?", answer, Vec::new()))
     }
@@ -224,9 +225,9 @@ pub(super) fn replica_facts(replica: &Replica) -> Vec<String> {
         StandbyState::SwappedOut => {
             format!("it reserves {} and saves {}; a request wakes it", report.reserved.memory, report.saved)
         }
-        StandbyState::WaitingForRoom => "its node is freeing the room to wake it".to_owned(),
+        StandbyState::WaitingForRoom => "its node is freeing the capacity to wake it".to_owned(),
         StandbyState::WaitingForStops => "it wakes when other replicas on its node have stopped".to_owned(),
-        StandbyState::NoRoom => "its node has no room to wake it".to_owned(),
+        StandbyState::NoRoom => "its node has no capacity to wake it".to_owned(),
         StandbyState::Awake => "it is awake".to_owned(),
     };
     let wake = report.wake_time.map(|time| format!("its latest wake took {time} until the answer began"));

@@ -85,7 +85,7 @@ impl View<'_> {
             (TroubleKind::FailedRun, release.filter(|why| why.code == "run_failed").map(|why| why.text)),
             (
                 TroubleKind::CrashLoop,
-                exit.map(|exit| format!("replicas keep ending: {exit}")).or_else(|| self.crash_loop(app)),
+                exit.map(|exit| format!("replicas keep exiting: {exit}")).or_else(|| self.crash_loop(app)),
             ),
             (TroubleKind::OutOfMemory, self.recent_oom_kill(app)),
             (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.failures().unhealthy.clone())),
@@ -112,7 +112,7 @@ impl View<'_> {
         });
         let stalled = || {
             let reported = status.rollout.filter(|rollout| rollout.reported);
-            reported.map(|_| format!("the release makes no progress: {}", blockers(&cluster, app)))
+            reported.map(|_| format!("the rollout makes no progress: {}", blockers(&cluster, app)))
         };
         self.lost_secret(app).map(|reason| reason.text).or(of_trial).or_else(stalled)
     }

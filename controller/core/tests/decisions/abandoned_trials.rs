@@ -139,7 +139,7 @@ fn a_trial_that_a_restored_backup_lacks_is_never_routed() {
     restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });
     let view = cluster.core.view();
     assert_eq!(view.app(cluster.app("web")).and_then(|row| row.release).expect("it has an orphan").code, "orphans");
-    assert!(view.cluster().expect("it leads").orphans()[0].description.contains("started for a trial"));
+    assert!(view.cluster().expect("it leads").orphans()[0].description.contains("started as a test replica"));
 
     cluster.request(apply(revision("other")));
     run_without_routing_untried(&mut cluster, Millis(10_000), "a restore");

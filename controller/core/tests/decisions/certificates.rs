@@ -220,7 +220,9 @@ fn every_leader_keeps_the_rising_waits_after_failures() {
     cluster.register();
     for minutes in [1, 5, 20, 30, 60, 120, 240, 360, 360] {
         cluster.fail(AcmeFailure::new("connection refused"));
-        assert!(cluster.certificate_reason().contains("failed: connection refused; the next order is at"));
+        assert!(
+            cluster.certificate_reason().contains("failed: connection refused; the next certificate request is at")
+        );
         cluster.expect_order_at(cluster.attempted() + Millis(minutes * MINUTE));
     }
     cluster.fail(AcmeFailure::new("connection refused"));

@@ -137,9 +137,9 @@ fn a_new_volume_is_not_put_into_the_room_that_a_move_needs() {
     other.mounts.volumes[0].name = "other".to_owned();
     let outcome = cluster.request(apply(other));
     assert!(format!("{outcome:?}").contains("n2 has too little free CPU or memory"), "{outcome:?}");
-    assert!(format!("{outcome:?}").contains("kept for other apps (see `bellows explain n2`)"), "{outcome:?}");
+    assert!(format!("{outcome:?}").contains("reserved for other apps (see `bellows explain n2`)"), "{outcome:?}");
     let explained = format!("{:?}", cluster.core.view().explain_node(NodeId(2)));
-    assert!(explained.contains("2000m CPU and 128 MiB memory are kept for app default/db"), "{explained}");
+    assert!(explained.contains("2000m CPU and 128 MiB memory are reserved for app default/db"), "{explained}");
 }
 
 #[test]

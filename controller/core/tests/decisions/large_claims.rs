@@ -133,7 +133,7 @@ fn a_lost_node_that_returns_keeps_the_room() {
 fn explain_names_the_app_that_gets_the_room_of_a_node() {
     let (cluster, _) = with_one_slow_victim(true, false);
     let answers = format!("{:?}", cluster.core.view().explain_node(NODE));
-    assert!(answers.contains("is kept for 1 replica of app default/large"), "{answers}");
+    assert!(answers.contains("is reserved for 1 replica of app default/large"), "{answers}");
 }
 
 #[test]

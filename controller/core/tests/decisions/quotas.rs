@@ -264,7 +264,7 @@ fn a_run_that_waits_long_for_the_quota_is_trouble_also_for_a_new_leader() {
     cluster.elect_leader();
     cluster.run(Millis(5_000));
     let [(_, cause)] = &cluster.core.view().troubles(cluster.app("web"))[..] else { panic!("not one trouble") };
-    assert!(cause.contains("for room in its tenant's quota of 1 replica; ask an admin"), "{cause}");
+    assert!(cause.contains("because it does not fit into its tenant's quota of 1 replica; ask an admin"), "{cause}");
     cluster.accept(quota(replicas(2)));
     cluster.run(Millis(5_000));
     assert_eq!(troubles(&cluster, "web"), []);

@@ -298,7 +298,7 @@ fn an_app_that_yields_its_room_on_one_node_grows_on_another() {
     stall(&mut cluster, 12);
     assert_eq!(cluster.agents[&small].replicas.values().filter(|replica| replica.is_running()).count(), 1);
     let text = format!("{:?}", cluster.core.view().explain_app(front));
-    assert!(text.contains("another app waits for its room: the count rises only to 3"), "{text}");
+    assert!(text.contains("another app waits for its capacity: the count rises only to 3"), "{text}");
 }
 
 #[test]

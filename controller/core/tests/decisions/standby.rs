@@ -216,7 +216,7 @@ fn the_standby_reserves_what_it_uses_and_yields_to_replicas_that_serve() {
     cluster.request(apply(app("fixed", 2)));
     cluster.run(Millis(60_000));
     assert_eq!((counts(&cluster, cluster.app("fixed")), counts(&cluster, web)), ((2, 0), (0, 0)));
-    assert!(explanation(&cluster, web).contains("4 missing: no node that the app may use has room"));
+    assert!(explanation(&cluster, web).contains("4 missing: no node that the app may use has capacity"));
 }
 
 /// Holds a request for an app whose only replica is in standby, and lets its agent report this state. Returns the replica.

@@ -19,9 +19,9 @@ const DRAIN_DEADLINE: Millis = Millis(300_000);
 const ACTIONS: [(&str, &str, &str); 7] = [
     ("scale", "app", "Sets the number of replicas."),
     ("override", "app", "Sets the number of replicas for a time. Then the policy decides again."),
-    ("resume", "app", "Ends the override, so that the policy decides again."),
-    ("restart", "app", "Replaces all replicas, as a release does."),
-    ("roll back", "app", "Releases an earlier revision again, with its files and secrets."),
+    ("resume", "app", "Cancels the override, so that the policy decides again."),
+    ("restart", "app", "Replaces all replicas, as a rollout does."),
+    ("roll back", "app", "Rolls out an earlier revision again, with its files and secrets."),
     ("drain", "node", "Moves its replicas to other nodes, except those with volumes. Busy replicas get 5 minutes."),
     ("uncordon", "node", "Lets the node take replicas again."),
 ];

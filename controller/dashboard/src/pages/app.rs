@@ -181,7 +181,7 @@ fn count_tiles(row: &AppRow) -> Markup {
         @if standby.is_used() {
             (tile("Standby", format!("{} of {}", standby.ready, standby.declared), format!("reserves {}, saves {}", bytes(standby.reserved.0), bytes(standby.saved.0))))
         }
-        @if let Some(time) = row.start_time { (tile("Start", time.to_string(), wake)) }
+        @if let Some(time) = row.start_time { (tile("Cold start", time.to_string(), wake)) }
     }
 }
 

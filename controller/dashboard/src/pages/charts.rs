@@ -88,8 +88,8 @@ pub(super) fn latency(points: &[TimelinePoint]) -> Markup {
 
 /// Returns nothing if no request was held.
 pub(super) fn held(points: &[TimelinePoint]) -> Markup {
-    let chart = Chart::new(ChartUnit::Number, points).line("held", "amber", Area, |one| Some(one.sample.held));
-    html! { @if points.iter().any(|one| one.sample.held > 0.0) { (chart.render("held", "Held requests", "waiting for a replica")) } }
+    let chart = Chart::new(ChartUnit::Number, points).line("queued", "amber", Area, |one| Some(one.sample.held));
+    html! { @if points.iter().any(|one| one.sample.held > 0.0) { (chart.render("held", "Queued requests", "waiting for a replica")) } }
 }
 
 pub(super) fn cpu(points: &[TimelinePoint]) -> Markup {

@@ -397,12 +397,12 @@ mod tests {
         let lines = [
             "0 app_changed web declared app web declared with 1 wanted, by ann",
             "0 started web started its process runs",
-            "1 restarted web crashed attempt 2; the last one ended with: exit code 3",
+            "1 restarted web crashed attempt 2; result of the previous attempt: exit code 3",
             "1 started web started its process runs",
             "2 ended web crashed exit code 3: 2 attempts crashed",
             "30 scaled shop demand_rose cpu: 1 -> 2",
             "60 placed web least_loaded more replicas were wanted",
-            "70 restarted web crashed attempt 2; the last one ended with: exit code 3",
+            "70 restarted web crashed attempt 2; result of the previous attempt: exit code 3",
         ];
         check(&lines, &["web crashed, 2 times (5)", "shop scaled 1 → 2 (1)", "web changed (2)"]);
     }
@@ -442,7 +442,7 @@ mod tests {
 
     #[test]
     fn a_decision_is_headed_by_the_signal_that_decided() {
-        let figures = "concurrency: 5 at once (28.3 per second x 165.1 ms; now 5 in flight + 0 held) / 2 = 3; \
+        let figures = "concurrency: 5 at once (28.3 per second x 165.1 ms; now 5 in flight + 0 queued) / 2 = 3; \
             requests: 31 per second / 10 = 4, spare 0, between 1 and 8";
         let short = |code: &str, end: &str| {
             let reason = Some(Reason { code: code.to_owned(), text: format!("{figures}: {end}") });
@@ -461,7 +461,7 @@ mod tests {
             "1 unplaced a unplaced too little CPU",
             "1 unplaced b unplaced too little CPU",
             "1 unplaced c unplaced too little CPU",
-            "5 unplaced c unplaced its room is kept for another app",
+            "5 unplaced c unplaced its capacity is reserved for another app",
         ];
         check(&lines, &["c cannot be placed, 2 times (2)", "b cannot be placed (1)", "n2 lost (1)"]);
     }

@@ -146,7 +146,7 @@ impl PageView<'_> {
 
     pub(super) async fn controllers(&self) -> Result<Markup, Status> {
         let columns: [Column<Member>; 6] = [
-            ("Member", |one| Text(format!("m{}", one.id).into())),
+            ("Controller", |one| Text(format!("m{}", one.id).into())),
             ("Role", |one| text(&one.role)),
             ("Address", |one| text(&one.address)),
             ("Version", |one| text(&one.version)),

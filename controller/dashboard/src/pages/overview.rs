@@ -109,5 +109,5 @@ fn room(nodes: &[NodeRow], size: Resources) -> Markup {
     };
     let replicas: u64 =
         nodes.iter().filter(|node| node.liveness == Liveness::Up && node.state == "active").map(fit).sum();
-    html! { span.quiet { "room for " (replicas) " more replicas of " (cores(size.cpu.0)) " and " (bytes(size.memory.0)) } }
+    html! { span.quiet { "capacity for " (replicas) " more replicas of " (cores(size.cpu.0)) " and " (bytes(size.memory.0)) } }
 }

@@ -84,7 +84,7 @@ fn target_of(command: &str, (kind, subject): (&str, &str)) -> Option<CommandTarg
             page_of(kind, subject)? + "#explanation"
         }
         ["explain", name] => url("/search", &[("q", name)]),
-        ["member", "list"] => "/controllers".to_owned(),
+        ["member", "ls" | "list"] => "/controllers".to_owned(),
         [list @ ("apps" | "nodes" | "replicas" | "events")] => format!("/{list}"),
         [list @ ("volume" | "pool" | "job" | "image" | "operation"), "ls"] => format!("/{list}s"),
         _ => return None,

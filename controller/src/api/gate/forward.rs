@@ -55,7 +55,7 @@ pub(crate) async fn find_leader(services: &Services) -> Result<Option<(u64, Peer
     tokio::time::timeout(LEADER_TIMEOUT, find).await.map_err(|_| {
         let (id, reachable, all) = (services.peers.id, services.peers.reachable().len(), services.peers.group().members.len().max(1));
         Status::unavailable(format!(
-            "no leader: member m{id} reaches {reachable} of {all} controllers. Check the others (`bellows member list`), then retry"
+            "no leader: controller m{id} reaches {reachable} of {all} controllers. Check the others (`bellows member ls`), then retry"
         ))
     })
 }

@@ -69,7 +69,7 @@ impl CallOrigin {
                 Err(Status::permission_denied(format!("{} is not an operator; use a user's credential", other.name())))
             }
             None if self.via == "grpc" => Err(Status::unauthenticated(
-                "this call requires a client certificate or a token; use a credential file, or one from `bellows api-token create`",
+                "this API call requires a client certificate or a token; use a credential file, or one from `bellows api-token create`",
             )),
             None => Err(Status::unauthenticated(
                 "this request requires the header `Authorization: Bearer TOKEN`, with a token from `bellows api-token create`",

@@ -77,7 +77,7 @@ impl Pacer {
         let too_many = |what| {
             let caller = account.map_or_else(|| format!("address {address}"), Account::full_name);
             Status::resource_exhausted(format!(
-                "{}: {caller} {what}; make fewer calls at once, and retry",
+                "{}: {caller} {what}; make fewer API calls at once, and retry",
                 bellows_http::TOO_MANY_CALLS
             ))
         };
@@ -85,7 +85,7 @@ impl Pacer {
             if account.is_some() {
                 sleep(REFUSAL_DELAY).await;
             }
-            return Err(too_many("has reached the limit of open calls"));
+            return Err(too_many("has reached the limit of open API calls"));
         };
         let call = PacedCall { queues, _open: open };
         timeout(MAX_WAIT, call.wait(cost)).await.map_err(|_| too_many("has waited 5 s for its rate limit"))?;

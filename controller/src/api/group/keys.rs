@@ -43,7 +43,7 @@ impl GroupService {
         for id in self.current().await?.members.into_keys().filter(|id| *id != self.peers.id) {
             let failed = |cause: &str| {
                 Status::failed_precondition(format!(
-                    "member m{id} cannot store the new key: {cause}. Repair or remove it, then retry"
+                    "controller m{id} cannot store the new key: {cause}. Repair or remove it, then retry"
                 ))
             };
             let client = clients.get_mut(&id).ok_or_else(|| failed("it does not answer"))?;

@@ -140,7 +140,7 @@ impl GroupService {
         let mut id = 0;
         let join = |group: &mut GroupState| {
             id = group.join(&hash_secret(&token), key, address.clone(), self.clock.now())?;
-            group.check_feature_level(feature_level).map(|()| format!("member m{id} at {address} joined"))
+            group.check_feature_level(feature_level).map(|()| format!("controller m{id} at {address} joined"))
         };
         self.update(Requester::Joining("its token".to_owned()), join).await?;
         let (sealed_authority, cluster_keys) = (self.identity.sealed_authority().0, self.identity.cluster_key.export());
@@ -148,7 +148,7 @@ impl GroupService {
     }
 
     pub(super) async fn remove(&self, by: &ApiCall, id: u64) -> Result<(), Status> {
-        let description = format!("member m{id} removed");
+        let description = format!("controller m{id} removed");
         self.update(by.requester.clone(), |group| {
             group.remove(id, self.peers.id, &self.observed()).map(|()| description)
         })

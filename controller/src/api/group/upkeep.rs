@@ -51,7 +51,7 @@ impl GroupService {
             let problem = match Instant::now() < slow_until {
                 true => "its disk took more than 2 s for a write; check the disk",
                 false if self.disk_space().await.is_some_and(|(free, _)| free < DISK_RESERVE_BYTES) => {
-                    "its disk has less than 128 MiB free; make room"
+                    "its disk has less than 128 MiB free; delete files on that disk"
                 }
                 false => "",
             };

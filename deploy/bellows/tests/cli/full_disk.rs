@@ -57,7 +57,7 @@ fn while_an_image_is_loaded() {
 
     let full = client_disk.fill(MIB);
     let rejected = load(&controller, &layout, &client_disk.0);
-    check(&rejected, 1, &["was not loaded", "No space left on device", "the disk is full", "mend: set $TMPDIR"]);
+    check(&rejected, 1, &["was not loaded", "No space left on device", "the disk is full", "hint: set $TMPDIR"]);
     assert_eq!(names(&client_disk.0).len(), 1, "nothing is left behind");
     full.remove();
 
@@ -66,7 +66,7 @@ fn while_an_image_is_loaded() {
     check(
         &rejected,
         1,
-        &[store.to_str().expect("UTF-8"), "No space left on device", "make room on the controller's disk"],
+        &[store.to_str().expect("UTF-8"), "No space left on device", "free space on the controller's disk"],
     );
     assert_eq!(images().as_array().map(Vec::len), Some(0), "no incomplete image");
     assert_eq!(names(&store.join("tmp")), [""; 0], "its space is free again");
@@ -122,14 +122,14 @@ fn while_the_log_is_written() {
     assert!([1, 3].contains(&rejected.code), "not acknowledged: {rejected:?}");
     let ended = first.wait();
     let path = state.join("raft");
-    check(&ended, 1, &[path.to_str().expect("UTF-8"), "make room", "nothing acknowledged is lost"]);
+    check(&ended, 1, &[path.to_str().expect("UTF-8"), "free space", "nothing acknowledged is lost"]);
 
     let rest = disk.fill(0);
     let again = match controller(&state, &more) {
         Ok(up) => panic!("it still works a full disk: {}", up.ready),
         Err(again) => again,
     };
-    check(&again, 1, &[state.to_str().expect("UTF-8"), "make room"]);
+    check(&again, 1, &[state.to_str().expect("UTF-8"), "free space"]);
     full.remove();
     rest.remove();
     let recovered = controller(&state, &more).expect("it works with free space");

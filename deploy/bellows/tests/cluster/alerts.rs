@@ -41,7 +41,7 @@ fn alerts_fire_for_apps_certificates_disks_nodes_and_controllers() {
     prometheus.wait_for_alert("NoCapacity", "app='huge'");
     prometheus.wait_for_alert("StuckRelease", "app='released'");
     prometheus.wait_for_alert("CertificateEnds", "certificate='ingress'");
-    assert!(text(&cluster.cli.run(&["doctor"]).stdout).contains("shop.crt ends within"));
+    assert!(text(&cluster.cli.run(&["doctor"]).stdout).contains("shop.crt expires within"));
 
     let second = join_with_a_full_disk(&cluster, &second_dashboard);
     cluster.agents[0].kill();

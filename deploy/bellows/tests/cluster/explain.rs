@@ -173,7 +173,7 @@ fn a_removed_node_can_join_again_as_a_new_one() {
     Events::follow(&cli)
         .until("4 processes", TIMEOUT, |_| (parts.replica_processes().programs.len() == 4).then_some(()));
     let (question, why, _) = one(&cli, &on_first);
-    assert!(question.contains("end?") && why.contains("node-1 was removed"), "{question} {why}");
+    assert!(question.contains("stop?") && why.contains("node-1 was removed"), "{question} {why}");
     // Its old certificate is rejected.
     let log = parts.state().join("log-again");
     let mut again = parts.agents[0].like("node-1 again", &log, &[]);
@@ -258,7 +258,7 @@ fn after_a_reboot_lost_replicas_are_replaced() {
     });
     for id in &lost {
         let (question, why, _) = one(&cli, id);
-        assert!(question.contains("end?") && why.contains("restarted"), "{question} {why}");
+        assert!(question.contains("stop?") && why.contains("restarted"), "{question} {why}");
     }
     let log = text(&cli.run(&["events"]).stdout);
     assert!(log.contains("host_rebooted"), "{log}");

@@ -59,7 +59,7 @@ fn credentials_a_registry_a_quorum_and_all_controllers() {
     for controller in ["m1", "m2"] {
         local.json("kill", &[controller, "-9"]);
     }
-    fails_with(&local.cli, &["apps"], 3, "no leader: member m3 reaches 1 of 3 controllers");
+    fails_with(&local.cli, &["apps"], 3, "no leader: controller m3 reaches 1 of 3 controllers");
     let members = local.cli.json(&["member", "list"]).to_string();
     assert!(members.contains("member recover") && !members.contains("member replace"), "{members}");
     local.json("kill", &["m3", "-9"]);

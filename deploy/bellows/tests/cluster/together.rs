@@ -207,7 +207,7 @@ fn wrong_mounts_are_refused_and_change_nothing() {
     set_secret(cli, "binary", "a\0b");
     let cases = [
         ("secrets: [{name: binary, env: KEY}]", "secrets"),
-        ("volumes: [{name: data, path: /data, size: 15Ti}]", "room"),
+        ("volumes: [{name: data, path: /data, size: 15Ti}]", "has space for"),
         ("files: [{path: etc/a, content: a}]", "files"),
         ("files: [{path: /etc/../a, content: a}]", "files"),
         ("files: [{path: /proc/a, content: a}]", "files"),

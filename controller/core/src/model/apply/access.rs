@@ -159,7 +159,7 @@ impl Application<'_> {
         let needs_login = require_metrics_token || access.accounts.values().any(Account::needs_login);
         if needs_login && remove.require_login {
             return Err(Refusal::Conflict(
-                "pages need a log-in while the cluster has users, tokens of a tenant, or --require-metrics-token; remove those first".to_owned(),
+                "the dashboard needs a log-in while the cluster has users, tokens of a tenant, or --require-metrics-token; remove those first".to_owned(),
             ));
         }
         access.settings = AccessSettings {

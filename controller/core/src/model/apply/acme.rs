@@ -49,7 +49,7 @@ impl Application<'_> {
             AcmeHostChange::Failed(failure) => {
                 record.failure = Some(failure.clone());
                 acme.account.take_if(|_| failure.account_lost);
-                let text = format!("order {} of the certificate of {host} failed: {}", record.attempts, failure.cause);
+                let text = format!("certificate request {} for {host} failed: {}", record.attempts, failure.cause);
                 self.audit_certificate(host, "certificate_failed", &text);
             }
             AcmeHostChange::Used(true) => record.unused_since = None,

@@ -17,7 +17,7 @@ impl Application<'_> {
             (PoolStep::Order { pool }, None, None) => {
                 let server = PoolServer { pool: pool.clone(), phase: ServerPhase::Creating, ordered: at, since: at };
                 self.model.pools.servers.insert(key.clone(), server);
-                ("server_ordered", "is ordered", Outcome::Done)
+                ("server_ordered", "is requested from the provider", Outcome::Done)
             }
             (&PoolStep::Drain { deadline }, Some(ServerPhase::Active), Some((id, NodeState::Active)))
                 if may_delete && !has_data() =>

@@ -19,7 +19,7 @@ impl Application<'_> {
     pub(super) fn change_run(&mut self, RunChange { subject, step }: &RunChange) -> Result<Outcome, Refusal> {
         let app = self.model.active_run(*subject).map_or(*subject, |run| run.app);
         let Some(generation) = self.model.apps.get(&app).map(|app| app.generation) else {
-            return Err(Refusal::NotFound("the run has ended, or its app was removed".to_owned()));
+            return Err(Refusal::NotFound("the run has finished, or its app was removed".to_owned()));
         };
         let now = self.command.at;
         match step {

@@ -22,7 +22,7 @@ impl Application<'_> {
             None if app.override_at(now).is_none() => {
                 return Ok(Outcome::App { app: id, generation: app.generation, changed: false });
             }
-            None => "the override was ended, and the policy decides again".to_owned(),
+            None => "the override was cancelled, and the policy decides again".to_owned(),
             Some(ScaleOverride { replicas, until }) => {
                 format!("the policy is overridden with {replicas} until {}", until.utc())
             }

@@ -18,7 +18,7 @@ pub(super) fn make_room(projection: &mut Projection<'_>) {
         let Some((home, slots)) = in_the_way(projection, *app) else { continue };
         let reason = Reason::new(
             "volume_room",
-            format!("an app with a volume on {} needs the room", projection.view.node_name(home)),
+            format!("an app with a volume on {} needs the capacity", projection.view.node_name(home)),
         );
         for slot in slots {
             let (replica, nodes): (_, Vec<NodeId>) =

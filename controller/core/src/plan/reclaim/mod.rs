@@ -302,21 +302,23 @@ fn give_up(ctx: &mut LeaderContext<'_>, victim: Victim, claim: RoomClaim) {
         VictimKind::Working => return preempt(ctx, victim, claim, &other),
         VictimKind::StartingTrial => return,
         VictimKind::Standby | VictimKind::StartingStandby => {
-            let reason = Reason::new(ROOM, format!("{other} needs its room, and it is in standby"));
+            let reason = Reason::new(ROOM, format!("{other} needs its capacity, and it is in standby"));
             return retire(ctx, victim.slot, RetirementCause::Surplus, reason, None);
         }
         VictimKind::Trial => {
-            let reason =
-                Reason::new(ROOM, format!("{other} needs its room for waiting requests; the trial is repeated"));
+            let reason = Reason::new(
+                ROOM,
+                format!("{other} needs its capacity for queued requests; the revision is tested again later"),
+            );
             return retire(ctx, victim.slot, RetirementCause::Outdated, reason, None);
         }
         VictimKind::Stalled if ctx.state.replicas.at(victim.slot).retirement.is_some() => return,
         VictimKind::Stalled => ("a stalled", "its requests get no answers".to_owned()),
     };
-    let text = format!("{other} needs its room, and {why}");
+    let text = format!("{other} needs its capacity, and {why}");
     trial::accept_first_revision(ctx, victim.app, victim.slot);
     retire(ctx, victim.slot, RetirementCause::Surplus, Reason::new(ROOM, text), None);
-    lower_count(ctx, victim, &format!("{other} needs the room of {state} replica"));
+    lower_count(ctx, victim, &format!("{other} needs the capacity of {state} replica"));
 }
 
 fn preempt(ctx: &mut LeaderContext<'_>, victim: Victim, claim: RoomClaim, other: &str) {
@@ -327,10 +329,10 @@ fn preempt(ctx: &mut LeaderContext<'_>, victim: Victim, claim: RoomClaim, other:
     } else {
         "has no replica"
     };
-    let text = format!("{other} needs its room, and {why}");
+    let text = format!("{other} needs its capacity, and {why}");
     trial::accept_first_revision(ctx, victim.app, victim.slot);
     retire(ctx, victim.slot, RetirementCause::Preempted, Reason::new(ROOM, text), None);
-    lower_count(ctx, victim, &format!("{other} {why}, and needs the room of a replica"));
+    lower_count(ctx, victim, &format!("{other} {why}, and needs the capacity of a replica"));
 }
 
 /// An app whose metric has no value keeps the count of its healthy replicas. Nothing would raise it again when there is room.

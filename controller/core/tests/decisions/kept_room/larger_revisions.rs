@@ -43,7 +43,8 @@ fn the_additional_room_is_kept_while_the_old_replica_stops() {
 fn the_old_replica_serves_while_the_new_one_cannot_start() {
     let mut constraints = waiting().constraints;
     constraints[0].operator = ConstraintOperator::NotExists;
-    for (next, cause) in [(larger(2_000), "no room for 2000m"), (AppSpec { constraints, ..db("two") }, "`constraints`")]
+    for (next, cause) in
+        [(larger(2_000), "no capacity for 2000m"), (AppSpec { constraints, ..db("two") }, "`constraints`")]
     {
         let mut cluster = beside(app("web", 1));
         let old = cluster.running(cluster.app("db"));

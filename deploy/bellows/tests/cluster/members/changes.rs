@@ -49,8 +49,8 @@ fn images_settings_keys_and_events_outlive_the_founder() {
     let leader = group.leader(&[2, 3]);
     group.cli.json(&["member", "remove", &leader.to_string()]);
     assert_eq!(group.running.remove(&leader).expect("it ran").code(), Some(1));
-    group.cli.fails(&["member", "remove", &(5 - leader).to_string()], "last voting member");
-    group.cli.fails(&["member", "remove", "m9"], "no member m9");
+    group.cli.fails(&["member", "remove", &(5 - leader).to_string()], "last voting controller");
+    group.cli.fails(&["member", "remove", "m9"], "no controller m9");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn the_group_survives_a_restart_at_new_addresses() {
     }
     group.start(4, &[]);
     group.cli = Cli::new(&group.state(4).join("credential.json"));
-    group.cli.fails(&["scale", "app", "9"], "no leader: member m1 reaches 1 of 3");
+    group.cli.fails(&["scale", "app", "9"], "no leader: controller m1 reaches 1 of 3");
     assert_eq!(group.cli.rows(&["member", "list"]).len(), 3);
     for server in [5, 6] {
         group.start(server, &["--join", &group.address(4)]);

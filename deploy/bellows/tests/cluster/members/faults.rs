@@ -11,7 +11,7 @@ fn copies_of_a_member_are_refused() {
     run("cp", &["-a", path(&group.state(3)), path(&group.state(4))]);
     group.start(3, &[]);
     group.leader(&[1, 2, 3]);
-    group.refuses(4, &[], "is a copy of the state of member m3");
+    group.refuses(4, &[], "is a copy of the state of controller m3");
     // In the image of a whole disk, nothing shows that it is a copy.
     std::fs::remove_file(group.state(4).join("origin")).expect("it exists");
     group.cli.json(&["scale", "app", "2"]);

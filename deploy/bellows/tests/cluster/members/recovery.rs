@@ -15,7 +15,7 @@ fn a_survivor_recovers_and_new_members_get_its_snapshot() {
         group.cli.apply(&format!("{}env: {{A: {}}}", sleeper(&format!("large-{number}"), 0), "a".repeat(20_000)), &[]);
     }
     group.kill(3);
-    group.cli.fails(&["member", "recover", "--state", path(&group.state(3))], "enough members");
+    group.cli.fails(&["member", "recover", "--state", path(&group.state(3))], "enough controllers");
     group.cli.fails(&["member", "recover", "--state", path(&group.state(2))], "uses the state directory");
     group.cli.json(&["scale", "app", "5"]);
     group.kill(1);
@@ -25,7 +25,7 @@ fn a_survivor_recovers_and_new_members_get_its_snapshot() {
     assert!(recovered["as_of_unix_ms"].as_u64() > older["as_of_unix_ms"].as_u64(), "{recovered} {older}");
     group.start(2, &[]);
     assert!(group.cli.json(&["status"])["incarnation"].as_u64() > Some(1));
-    group.refuses(1, &[], "recovered without member m1");
+    group.refuses(1, &[], "recovered without controller m1");
     for server in [4, 5] {
         group.join(server, &group.token());
     }

@@ -80,7 +80,7 @@ fn one_order_gives_every_node_the_certificate_without_waking_the_app() {
     pebble.choose(&cli);
     cli.apply(&site("web", "{host: shop.test, tls: auto}"), &[]);
     cli.apply(&site("api", "{host: shop.test, path: /api, tls: auto}"), &[]);
-    expect_explanation(&cli, "web", "its last order failed: the request to the authority failed");
+    expect_explanation(&cli, "web", "the last certificate request failed: the request to the authority failed");
     assert_eq!(cli.rows(&["apps"])[0]["reason"]["code"], "certificate_failed");
 
     pebble.trust(&cli);
@@ -120,8 +120,8 @@ fn a_failed_validation_is_explained_and_a_short_certificate_is_renewed() {
     astray.choose(cli);
     astray.trust(cli);
     cli.apply(&site("web", "{host: shop.test, tls: auto}"), &[]);
-    expect_explanation(cli, "web", r#"its last order failed: the authority reports \"connection\""#);
-    assert!(text(&cli.run(&["doctor"]).stdout).contains("port 80 of the host"));
+    expect_explanation(cli, "web", r#"the last certificate request failed: the authority reports \"connection\""#);
+    assert!(text(&cli.run(&["doctor"]).stdout).contains("port 80 of the host name"));
 
     let pebble = Pebble::start(cluster.state(), node, 18);
     pebble.choose(cli);
