@@ -14,7 +14,7 @@ policy:
   warm_up:                # loads the app, and shows which memory its requests use
     path: /
   concurrency:
-    target: 7             # concurrent requests for each replica, including waiting ones
+    target: 7             # concurrent requests for each replica, estimated from request rate and response time
   requests_per_second:
     target: 200           # for each replica; the target that needs the most replicas decides
   memory:

@@ -70,7 +70,7 @@ routes:                   # requests that are sent to the app; every node accept
 concurrency:              # concurrent requests of each replica
   limit: 10               # maximum, further requests wait; default: no limit
   target: 7               # without effect, accepted for older files
-hold:                     # requests that each node holds while no replica can take them; further ones get status 503
+hold:                     # requests that each node queues while no replica can take them; further ones get status 503
   requests: 1000          # default 1000
   bytes: 16Mi             # size of their bodies together; default 16Mi
   time: 10s               # for each request; default 10s
@@ -88,7 +88,7 @@ stop_grace: 10s           # time between SIGTERM and SIGKILL; default 10s
 drain_deadline: 2m        # how long a replica may finish its requests before it is stopped; default 2m
 min_ready: 10s            # how long a replica of a new revision must stay ready before the others are replaced; default 5s
 rollback_after: 10m       # a new revision that does not work within this time is rolled back; default never
-strategy: recreate        # all old replicas end before a new one starts; default rolling
+strategy: recreate        # all old replicas are stopped before a new one starts; default rolling
 before_release:           # must succeed once before a new revision starts
   command: [/bin/server]
   args: [migrate]

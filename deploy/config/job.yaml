@@ -9,5 +9,5 @@ deadline: 1h              # over all attempts; default: none
 schedule:                 # default: once when it is applied
   cron: "30 2 * * *"
   time_zone: Europe/Berlin   # default UTC
-  overlap: replace        # if the last run has not ended: skip (default), allow or replace
+  overlap: replace        # if the last run has not finished: skip (default), allow or replace
   missed: skip            # after an outage of the controllers: run_once (default) or skip

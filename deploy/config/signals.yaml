@@ -1,8 +1,8 @@
 # An app that scales on queues, metrics and the clock. It shows every source; a real app usually has one.
 name: signals
 image: worker:1.2
-priority: -10             # other apps may take its room
-disruption_budget: 10%     # replaced at a time by releases, drains and rebalancing
+priority: -10             # other apps may take its capacity
+disruption_budget: 10%     # replaced at a time by rollouts, drains and rebalancing
 ports: [8080]
 routes:
   - host: signals.example.org

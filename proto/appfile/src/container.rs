@@ -30,7 +30,7 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.field("stop_signal", keyword(&STOP_SIGNALS.map(|name| (name, name.to_owned()))), |app| {
         &mut options(app).stop_signal
     })
-    .describe("Signal that asks the app to end [default: the image's, or TERM]");
+    .describe("Signal that asks the app to exit [default: the image's, or TERM]");
     app.field("read_only", boolean(), |app| &mut options(app).read_only)
         .describe("Makes the file system read-only, except /dev/shm [default: false]");
     app.field("init", boolean().convert(|init| !init, |no_init| !no_init), |app| &mut options(app).no_init)

@@ -58,7 +58,7 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.field("before_release", before_release().optional(), |app| &mut app.before_release)
         .describe("Program that must succeed once before a new revision starts, such as a migration");
     app.field("strategy", keyword(&[("rolling", false), ("recreate", true)]), |app| &mut app.recreate)
-        .describe("With `recreate`, all old replicas end before a new revision starts [default: rolling]");
+        .describe("With `recreate`, all old replicas are stopped before a new revision starts [default: rolling]");
     app.rule(check_kind);
 }
 
@@ -137,7 +137,7 @@ fn schedule() -> ValueFormat<JobSchedule> {
         .field("overlap", keyword(&overlaps.map(|(name, rule)| (name, i32::from(rule)))), |schedule| {
             &mut schedule.overlap
         })
-        .describe("What happens when a run is due while an earlier one has not ended [default: skip]");
+        .describe("What happens when a run is due while an earlier one has not finished [default: skip]");
     block
         .field("missed", keyword(&[("run_once", false), ("skip", true)]), |schedule| &mut schedule.skips_missed)
         .describe("What happens to runs that are more than a minute late, as after an outage [default: run_once]");

@@ -8,7 +8,7 @@ use super::health::request_path;
 use super::scalars::{boolean, duration, port_number, size};
 use super::value_format::ValueFormat;
 
-const LOGS: &str = "What each node keeps of the app's log, also after replicas have ended";
+const LOGS: &str = "What each node keeps of the app's log, also after replicas have stopped";
 const PROMETHEUS: &str = "Where each replica serves its own metrics, so that Prometheus finds and scrapes it";
 
 pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
@@ -28,7 +28,7 @@ fn logs() -> ValueFormat<LogOptions> {
     );
     block
         .field("access", boolean(), |logs| &mut logs.access)
-        .describe("Whether each HTTP request is logged, with the time it was held [default: false]");
+        .describe("Whether each HTTP request is logged, with the time it was queued (`held=`) [default: false]");
     block.build().named("Logs", LOGS)
 }
 

@@ -24,9 +24,9 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.field("max_per_node", integer(bounds::PER_NODE, "2").optional(), |app| &mut app.max_per_node)
         .describe("Maximum number of replicas on one node");
     app.field("priority", priority(), |app| &mut app.priority).describe(
-        "On a full cluster, the app takes room from apps with a lower priority, also from busy replicas [default: 0]",
+        "On a full cluster, the app evicts replicas of apps with a lower priority, also busy ones [default: 0]",
     );
-    app.field("disruption_budget", disruption_budget().optional(), |app| &mut app.disruption_budget).describe("How many replicas releases, drains and rebalancing replace at a time, as a number or a share [default: 25% start at a time, however many are still ending]");
+    app.field("disruption_budget", disruption_budget().optional(), |app| &mut app.disruption_budget).describe("How many replicas a rollout, a drain or rebalancing replaces at a time, as a number or a share [default: 25% start at a time, however many are still stopping]");
     app.field("when_cut_off", when_cut_off(), |app| &mut app.stop_after_cut_off_ms)
         .describe("What an agent does when it loses all controllers [default: keep_running]");
 }
@@ -135,7 +135,7 @@ fn spread() -> ValueFormat<Spread> {
         ("relax", WhenFull::Relax.into(), "Exceed `max_skew` and report it"),
         ("refuse", WhenFull::Refuse.into(), "Leave the replica unplaced and report it"),
     ])
-    .named("WhenFull", "What to do when no suitable node has room");
+    .named("WhenFull", "What to do when no suitable node has capacity");
     let mut block = BlockFormat::<Spread>::new("fields, for example {by: zone, max_skew: 1, when_full: relax}");
     block
         .field("by", label_key(), |spread| &mut spread.by)
@@ -148,7 +148,7 @@ fn spread() -> ValueFormat<Spread> {
     block
         .field("when_full", when_full, |spread| &mut spread.when_full)
         .default(WhenFull::Relax.into())
-        .describe("What to do when no suitable node has room [default: {}]");
+        .describe("What to do when no suitable node has capacity [default: {}]");
     block.build().named("Spread", SPREAD)
 }
 

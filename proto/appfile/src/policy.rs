@@ -186,7 +186,7 @@ fn add_targets(block: &mut BlockFormat<Elastic>) {
         target(integer(bounds::CONCURRENCY, "10"), "10", "Requests that one replica should handle at a time")
             .named("ConcurrencyTarget", "Concurrent requests for each replica"),
         |target| Reading::Concurrency(ConcurrencyPolicy { target }),
-        "Concurrent requests for each replica, including waiting ones",
+        "Concurrent requests for each replica, estimated from the request rate and the usual response time",
     );
     add(
         "requests_per_second",

@@ -53,7 +53,7 @@ fn pool() -> ValueFormat<PoolSpec> {
     block.field("labels", LABELS.sorted(), |pool| &mut pool.labels).describe("Of each node");
     block.field("min", integer(SERVERS, "0"), |pool| &mut pool.min).describe("Fewest servers");
     block.field("max", integer(SERVERS, "20"), |pool| &mut pool.max).required("20").describe("Most servers");
-    block.field("headroom", headroom(), |pool| &mut pool.headroom).describe("Room that stays free");
+    block.field("headroom", headroom(), |pool| &mut pool.headroom).describe("Capacity that stays free");
     block
         .field("join_timeout", duration(WAIT_MS, "10m"), |pool| &mut pool.join_timeout.0)
         .default(600_000)

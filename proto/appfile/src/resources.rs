@@ -49,7 +49,7 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     });
     app.group("resources", block, |fields| {
         schema::described(
-            "Resources that are reserved for each replica; they are also its limits",
+            "Resources that are reserved for each replica, and its limits. Without `cpu` there is no CPU limit; without `memory` the memory limit is 512Mi",
             schema::definition("Resources", "Resources that are reserved for each replica, and its limits", fields),
         )
     });

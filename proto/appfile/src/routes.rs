@@ -153,7 +153,7 @@ fn tls() -> ValueFormat<TlsField> {
         .required("web-tls")
         .describe("Name from `bellows secret set`; it holds the certificate chain and its key in PEM");
     let secret = block.build().named("TlsSecret", "A certificate in a secret");
-    let auto = keyword_schema("auto", "Orders and renews the certificate by ACME");
+    let auto = keyword_schema("auto", "Requests and renews the certificate by ACME");
     let schema = secret.lazy_schema().map(move |secret| json!({ "anyOf": [auto, secret, boolean().schema()] }));
     let read = move |field: &Field<'_>, problems: &mut Problems<'_>| match &field.node.value {
         YamlValue::Map(_) => secret.read(field, problems).map(CertificateSource::Secret).map(TlsField::Provided),

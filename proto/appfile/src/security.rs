@@ -36,7 +36,7 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
          the node itself is never reachable",
     );
     app.field("allow", list("a list, for example [shop/api]", caller()), |app| &mut app.allow)
-        .describe("Apps of other tenants that may call this one");
+        .describe("Apps of other tenants that may send requests to this app");
     app.field("security", confinement().optional(), |app| &mut app.security).describe(SECURITY);
 }
 

@@ -13,7 +13,7 @@ use super::value_format::ValueFormat;
 /// Concurrent requests of a replica, without a limit and a policy.
 const DEFAULT_TARGET: u32 = 100;
 const CONCURRENCY: &str = "Concurrent requests of each replica";
-const HOLD: &str = "Requests that each node holds while no replica can take them";
+const HOLD: &str = "Requests that each node queues while no replica can take them";
 
 /// `app` must have the fields `ports` and `policy`.
 pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
@@ -95,9 +95,9 @@ fn concurrency() -> ValueFormat<Concurrency> {
     block
         .field("limit", requests(), |concurrency| &mut concurrency.limit)
         .describe("Maximum; further requests wait [default: no limit]");
-    block.field("target", requests(), |concurrency| &mut concurrency.target).describe(
-        "Accepted for older files, without effect: requests are distributed evenly, and `policy` has the target for scaling",
-    );
+    block
+        .field("target", requests(), |concurrency| &mut concurrency.target)
+        .describe("Deprecated, and has no effect; use `policy.concurrency.target`");
     block.build().named("Concurrency", CONCURRENCY)
 }
 

@@ -11,7 +11,8 @@ use super::tree::{ComposeResult, Tree};
 use super::values::{boolean, is_set};
 use crate::file_sources::{self, FileSourceError, MAX_BYTES};
 
-const IN_IMAGE: &str = "the built image's files are used, and what a replica writes there ends with it";
+const IN_IMAGE: &str =
+    "the built image's files are used, and what a replica writes there is lost when the replica stops";
 const DATA_NAMES: &str = "data db database pgdata storage uploads upload media library backups backup logs acme.json";
 const DATA_ENDINGS: &str = "db sqlite sqlite3";
 /// Dumps and programs, which services read and do not keep their state in.

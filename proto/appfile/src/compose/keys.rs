@@ -26,7 +26,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ("stdin_open tty attach", "replicas have no terminal; `bellows exec` opens one"),
     ("logging", "the nodes store the output for `bellows logs`"),
     ("pull_policy pull_refresh_after", "an app keeps its image until `bellows apply --pull` or `--build`"),
-    ("develop", "release changes with `bellows apply --build`"),
+    ("develop", "roll out changes with `bellows apply --build`"),
     ("dns dns_opt dns_search domainname", "replicas resolve other names as their node does"),
     ("mac_address deploy.endpoint_mode", "the cluster assigns the addresses"),
     ("external_links", "call other apps of the tenant by their app names"),
@@ -44,7 +44,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ("deploy.restart_policy.delay deploy.restart_policy.window", "the delay grows with each crash"),
     (
         "deploy.rollback_config deploy.update_config.delay deploy.update_config.failure_action deploy.update_config.max_failure_ratio",
-        "a release goes on when its replicas are ready; `rollback_after` in x-bellows undoes one that fails",
+        "a rollout continues when its replicas are ready; `rollback_after` in x-bellows undoes one that fails",
     ),
     (
         "build.cache_from build.cache_to build.tags build.platforms build.provenance build.sbom build.shm_size build.ulimits \

@@ -51,7 +51,7 @@ pub fn add_dependencies(draft: &mut AppDraft<'_>) -> ComposeResult {
         dependency.check_keys("condition required restart")?;
         dependency.read("condition", |value| one_of(value, &["service_started", "service_healthy", COMPLETED]))?;
         if is_set(dependency, "restart")? {
-            draft.findings.without_effect(dependency, "restart", "an app keeps its address when it is released");
+            draft.findings.without_effect(dependency, "restart", "an app keeps its address during a rollout");
         }
         if dependency.read("required", boolean)? != Some(false) {
             depend_on(draft, name, dependency)?;

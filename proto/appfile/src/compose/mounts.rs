@@ -237,7 +237,7 @@ pub fn share_volumes(apps: &mut [Tree], inactive: &[Tree], findings: &mut Compos
             may_overlap |= is_true(volume, "shared") && !is_true(volume, "read_only");
         }
         if may_overlap && is_single && !is_job(app) && !app.has("strategy") {
-            findings.note(app, "writes to shared storage, so a release stops it first; if two can run at once, set `deploy.update_config.order: start-first`");
+            findings.note(app, "writes to shared storage, so a rollout stops it first; if two can run at once, set `deploy.update_config.order: start-first`");
             app.set_default("strategy", "recreate");
         }
     }

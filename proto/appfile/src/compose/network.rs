@@ -77,7 +77,7 @@ fn add_alias(draft: &mut AppDraft<'_>, alias: &Tree) -> ComposeResult {
     }
     let is_other_service = name != draft.name && draft.project.is_active(&name);
     if is_other_service || draft.objects.claim(&format!("host name {name}"), draft.name, alias).is_err() {
-        draft.findings.note(alias, format!("calls to {name} reach only the other service that has this name"));
+        draft.findings.note(alias, format!("requests to {name} reach only the other service that has this name"));
     } else {
         draft.app.push("aliases", alias.holding(name));
     }

@@ -53,7 +53,7 @@ pub fn certificate_problem(
     let is_address = host.rsplit('.').next().is_some_and(|last| last.parse::<u64>().is_ok());
     match source {
         CertificateSource::Auto if host.is_empty() => {
-            Some(("has `tls: auto` without `host`", "add the host name for which the certificate is ordered"))
+            Some(("has `tls: auto` without `host`", "add the host name for which the certificate is requested"))
         }
         CertificateSource::Secret(_) if host.is_empty() && !has_listen => {
             Some(("has `tls` with a secret, but neither `host` nor `listen`", "add the host name of the certificate"))
