@@ -148,7 +148,7 @@ impl fmt::Display for Failure {
             }
         }
         // The same name as in JSON errors.
-        self.hints.iter().try_for_each(|hint| writeln!(f, " mend: {hint}"))
+        self.hints.iter().try_for_each(|hint| writeln!(f, " hint: {hint}"))
     }
 }
 

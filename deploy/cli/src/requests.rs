@@ -51,7 +51,7 @@ pub async fn list_replicas(
         FailureKind::Unreachable,
         "the leader keeps changing before all nodes have reported their replicas",
     )
-    .hint("check `bellows member list` and `bellows nodes`"))
+    .hint("check `bellows member ls` and `bellows nodes`"))
 }
 
 /// Removes the nodes of an earlier start that are not in `names`.

@@ -70,7 +70,7 @@ pub struct DevArgs {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7), value_name = "N")]
     controllers: u8,
 
-    /// Add a demo app that starts with its first request; `bellows demo-burst` makes it grow
+    /// Add a demo app that scales from zero on its first request; `bellows demo-burst` sends it load
     #[arg(long)]
     demo: bool,
     /// Folder for the cluster's state

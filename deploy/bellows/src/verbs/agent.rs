@@ -21,7 +21,8 @@ use crate::{dev, execution, logging, output, units};
 
 const AFTER: &str = "\
 Needs root. SIGTERM and Ctrl-C stop the agent only: its replicas and its ingress keep serving, and the next agent with the same --state adopts them. \
-An upgrade therefore restarts no replica and drops no request. To remove a server, run `bellows drain NODE --wait`, then `bellows node rm NODE`.
+An upgrade therefore restarts no replica. From version 0.3 on, it also drops no request; an upgrade from 0.2 or earlier closes the node's \
+connections. To remove a server, run `bellows drain NODE --wait`, then `bellows node rm NODE`.
 
 Examples:
   bellows agent --controller 10.0.0.5:7400 --token \"$TOKEN\" --label zone=a
@@ -145,11 +146,11 @@ pub struct AgentArgs {
     #[arg(long)]
     check: bool,
 
-    /// End the replicas and the ingress that a stopped agent with these flags has left, remove their networks and cgroups, and exit
+    /// Stop the replicas and the ingress that a stopped agent with these flags has left, remove their networks and cgroups, and exit
     #[arg(long, conflicts_with = "check")]
     clean_up: bool,
 
-    /// End the ingress that a stopped agent with this --state has left, and exit; replicas keep running
+    /// Stop the ingress that a stopped agent with this --state has left, and exit; replicas keep running
     #[arg(long, conflicts_with_all = ["check", "clean_up"])]
     stop_ingress: bool,
 }
@@ -203,14 +204,14 @@ pub async fn run(arguments: AgentArgs, globals: &Globals) -> Result<(), Failure>
     execution::require_root("`bellows agent`")?;
     if arguments.clean_up {
         let ended = clean_up(arguments)?;
-        return output::result(globals, &json!({ "ended_replicas": ended }), &format!("replicas ended: {ended}"));
+        return output::result(globals, &json!({ "ended_replicas": ended }), &format!("replicas stopped: {ended}"));
     }
     if arguments.stop_ingress {
         let ended = bellows_agent::stop_ingress(&arguments.state).map_err(|error| Failure::from_error(&error))?;
         return output::result(
             globals,
             &json!({ "ended_ingresses": ended }),
-            &format!("ingress processes ended: {ended}"),
+            &format!("ingress processes stopped: {ended}"),
         );
     }
     dev::require_kernel(&Runtime::check(store_path(&arguments)))?;

@@ -34,7 +34,7 @@ A complete app file (`bellows schema` describes every field):
 Examples:
   bellows apply -f web.yaml --wait
   bellows apply -f web.yaml --dry-run        validate, and show the change
-  bellows apply -f web.yaml --pull           release what the image's tag means now
+  bellows apply -f web.yaml --pull           roll out the image that the tag points to now
   bellows apply -f shop/ --prune             all files of a folder, and remove what has left the project
   bellows apply -f web.yaml --build          build the images of apps that have `build` first
   cat web.yaml | bellows apply -f -
@@ -45,7 +45,7 @@ JSON: a list of {id, app, tenant, generation, changed, image_digest, dry_run}, w
 /// Create or update apps from app files or Compose files
 ///
 /// All apps of all files are applied together, or none is. Applying an unchanged file changes nothing. With --wait, the command fails
-/// when a release is rolled back, or when a job or `before_release` fails.
+/// when a rollout is rolled back, or when a job or `before_release` fails.
 #[derive(Args, Debug)]
 #[command(after_help = AFTER)]
 pub struct ApplyArgs {

@@ -13,9 +13,10 @@ use crate::output::views::{self, AppView};
 use crate::units;
 
 const AFTER: &str = "\
-Columns: READY is ready/wanted replicas. STATE is settled, settling, short (some replicas have no node) or removing. SCALED BY is \
-the policy, or `you` when the number of replicas is fixed. STANDBY appears when an app has standby replicas: how many a request can wake, the memory that they save, and \
-the latest times of a wake and of a start.
+Columns: READY is ready/wanted replicas. STATE is settled (all wanted replicas are ready), settling (replicas are starting, stopping or \
+failing), short (some replicas have no node) or removing. SCALED BY is the policy, or `you` when the number of replicas is fixed. \
+STANDBY appears when an app has standby replicas: how many a request can wake, the memory that they save, and \
+how long the latest wake and the latest cold start took.
 
 Examples:
   bellows apps

@@ -12,7 +12,7 @@ use crate::output;
 const AFTER: &str = "\
 Examples:
   bellows explain web                    why an app has this many replicas, and what prevents more
-  bellows explain 1-2-57                 why a replica runs on its node, or why it ended
+  bellows explain 1-2-57                 why a replica runs on its node, or why it exited or was stopped
   bellows explain n1                     why a node accepts replicas, or none
 
 JSON: {subject, explanations: [{question, answer, facts: []}]}";

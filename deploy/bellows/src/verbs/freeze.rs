@@ -12,7 +12,7 @@ use crate::units;
 
 const AFTER_FREEZE: &str = "\
 Examples:
-  bellows freeze 1-2-57                  a parked replica
+  bellows freeze 1-2-57                  a parked replica, which gets no new requests
   bellows freeze 1-2-57 --force          also one that serves: its requests wait until it is thawed
 
 The replica stays frozen until `bellows thaw`, until it is unparked or stopped, or until its agent restarts.

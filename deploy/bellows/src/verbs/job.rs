@@ -24,9 +24,9 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Subcommand, Debug)]
 pub enum JobCommand {
-    /// List the runs that have not ended, and the last 50 others of each app
+    /// List the runs that have not finished, and the last 50 others of each app
     #[command(
-        after_help = "Columns: TOOK counts from REQUESTED to the run's end. It includes waiting for room, a quota or an image, and the pauses between attempts.\n\n\
+        after_help = "Columns: TOOK counts from REQUESTED until the run finishes. It includes waiting for capacity, quota or an image, and the pauses between attempts.\n\n\
         Example:\n  bellows job ls nightly\n\n\
         JSON: a list of {run, app, tenant, revision, trigger, by, state, detail, attempts, exit_code, replica, created_unix_ms, ended_unix_ms}"
     )]
@@ -42,7 +42,7 @@ pub enum JobCommand {
         /// The run's number
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         run: u32,
-        /// Continue until the run has ended, and exit as `bellows run` does
+        /// Continue until the run has finished, and exit as `bellows run` does
         #[arg(short, long)]
         follow: bool,
     },

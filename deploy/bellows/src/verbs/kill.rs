@@ -12,13 +12,13 @@ use crate::output::{self, views};
 
 const AFTER: &str = "\
 Example:
-  bellows kill 1-2-57                    a worker that ignores SIGTERM, and keeps its room or its volume
+  bellows kill 1-2-57                    a worker that ignores SIGTERM, and keeps its capacity or its volume
 
 The replica's job and its open requests are cut off. A replica that is not being stopped is refused.
 
 JSON: {id}";
 
-/// End a stopping replica at once, without time for its job
+/// Kill a stopping replica at once, without time for its job
 #[derive(Args, Debug)]
 #[command(after_help = AFTER)]
 pub struct KillReplicaArgs {

@@ -14,11 +14,12 @@ use crate::output::{self, Table};
 #[derive(Subcommand, Debug)]
 pub enum MemberCommand {
     /// List the controllers; also works without a leader
-    #[command(
-        visible_alias = "ls",
-        after_help = "Example:\n  bellows member list\n\n\
-        JSON: {feature_level, members: [{id, address, role, reachable, version, feature_level, behind, dashboard, problems}]}"
-    )]
+    #[command(after_help = "Example:\n  bellows member ls\n\n\
+        JSON: {feature_level, members: [{id, address, role, reachable, version, feature_level, behind, dashboard, problems}]}")]
+    Ls,
+    /// The same as `bellows member ls`
+    // An alias would drop `help member list` from the shell completions, which released versions offer.
+    #[command(hide = true)]
     List,
     /// Remove a controller; refused if the others would have no quorum
     #[command(
@@ -26,19 +27,19 @@ pub enum MemberCommand {
         after_help = "Example:\n  bellows member remove m3\n\nJSON: {id, state: \"removed\"}"
     )]
     Remove {
-        /// The member's id
+        /// The controller's id
         #[arg(value_parser = member_id)]
         member: u64,
     },
     /// Create a token for a new controller; the old one is removed when the new one has caught up
     #[command(after_help = "Example:\n  bellows member replace m3\n\nJSON: {token, expires_unix_ms, controller}")]
     Replace {
-        /// The old member's id
+        /// The old controller's id
         #[arg(value_parser = member_id)]
         member: u64,
     },
     Recover(recovery::RecoverArgs),
-    /// Seal all secrets with a new cluster key; every member must answer
+    /// Seal all secrets with a new cluster key; every controller must answer
     #[command(after_help = "Example:\n  bellows member rotate-key\n\nJSON: {secrets}")]
     RotateKey,
 }
@@ -47,7 +48,7 @@ fn member_id(text: &str) -> Result<u64, String> {
     text.strip_prefix('m')
         .unwrap_or(text)
         .parse()
-        .map_err(|_| "expected an id from `bellows member list`, for example m2".to_owned())
+        .map_err(|_| "expected an id from `bellows member ls`, for example m2".to_owned())
 }
 
 pub async fn run(command: MemberCommand, globals: &Globals) -> Result<(), Failure> {
@@ -56,7 +57,9 @@ pub async fn run(command: MemberCommand, globals: &Globals) -> Result<(), Failur
         MemberCommand::Replace { member } => {
             token::for_controller(token::DEFAULT_VALID_MS, Some(member), globals).await
         }
-        MemberCommand::List => print(requests::list_members(&mut Connection::open(globals)?).await?, globals),
+        MemberCommand::Ls | MemberCommand::List => {
+            print(requests::list_members(&mut Connection::open(globals)?).await?, globals)
+        }
         MemberCommand::Remove { member: id } => {
             Connection::open(globals)?
                 .call(async |client| client.remove_member(RemoveMemberRequest { id }).await)

@@ -44,7 +44,7 @@ pub struct UncordonArgs {
 }
 
 const AFTER_DRAIN: &str = "\
-Each replica is first replaced on another node, then parked, and stopped when it is idle. Replicas that are still busy at the \
+Each replica is first replaced on another node, then parked (it gets no new requests), and stopped when it is idle. Replicas that are still busy at the \
 deadline are stopped too, unless they have a volume.
 
 Examples:

@@ -18,18 +18,18 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Subcommand, Debug)]
 pub enum OperationCommand {
-    /// List running operations, and the last 200 that have ended
+    /// List running operations, and the last 200 that have finished
     #[command(after_help = "Example:\n  bellows operation ls\n\n\
         JSON: a list of {operation, kind, subject, phase, ended, detail, warning, by, started_unix_ms, deadline_unix_ms, transferred_bytes}")]
     Ls,
-    /// Wait until an operation has ended; fails unless it succeeds
+    /// Wait until an operation has finished; fails unless it succeeds
     #[command(after_help = "Example:\n  bellows operation wait 7\n\nJSON: one entry of `bellows operation ls`")]
     Wait {
         /// The operation's number
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         id: u64,
     },
-    /// End an operation. Volumes that it has not moved or restored stay as they were, and their apps start again
+    /// Cancel an operation. Volumes that it has not moved or restored stay as they were, and their apps start again
     #[command(after_help = "Example:\n  bellows operation cancel 7\n\nJSON: one entry of `bellows operation ls`")]
     Cancel {
         /// The operation's number
@@ -80,7 +80,7 @@ pub async fn follow(
     bar.finish_and_clear();
     match &*operation.phase {
         "succeeded" => Ok(operation),
-        "cancelled" => Err(Failure::failed(format!("{} has ended: {}", title(&operation), progress(&operation)))),
+        "cancelled" => Err(Failure::failed(format!("{} has finished: {}", title(&operation), progress(&operation)))),
         _ => Err(Failure::failed(format!("{} failed: {}", title(&operation), operation.detail))),
     }
 }

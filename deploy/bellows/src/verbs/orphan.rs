@@ -12,7 +12,7 @@ use crate::output::{self, Table};
 
 #[derive(Subcommand, Debug)]
 pub enum OrphanCommand {
-    /// List the apps, releases, volume data and nodes that the cluster's state lacks or has replaced, for all tenants
+    /// List the apps, revisions (kind `release`), volume data and nodes that the cluster's state lacks or has replaced, for all tenants
     #[command(
         after_help = "Example:\n  bellows orphan ls\n\nJSON: a list of {orphan, kind, nodes, description, expires_unix_ms}"
     )]

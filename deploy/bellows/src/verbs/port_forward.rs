@@ -32,7 +32,7 @@ Examples:
   bellows port-forward 1-2-57 :6060      a free local port leads to port 6060 of this replica
 
 The port need not be in the app file, and may be open on the replica's loopback address only. For an app, each new connection goes to a \
-replica that is ready then, so the command outlasts a release. The connections do not count as load: they start no replica, and keep \
+replica that is ready then, so the command outlasts a rollout. The connections do not count as load: they start no replica, and keep \
 none from being stopped. The command runs until Ctrl-C, and needs the permission for `exec`.";
 
 /// An error of `accept`, such as too many open files, would otherwise repeat at once.

@@ -14,7 +14,7 @@ use crate::output::{self, Table};
 
 const AFTER: &str = "\
 Rebalancing repairs `spread`, relieves nodes that stay overloaded, and fills nodes that are nearly empty. It is on in new clusters, \
-and off in those that an earlier release has founded.
+and off in those that were created with an earlier version.
 
 Examples:
   bellows rebalance --dry-run     show the moves, also while rebalancing is off

@@ -37,7 +37,7 @@ pub struct BackupArgs {
 /// Create a controller's state from a backup
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Stop all former controllers first. Then `bellows controller` starts a new incarnation of the cluster, which adopts the running replicas.
+Stop all former controllers first. Then `bellows controller` starts the restored cluster, which adopts the running replicas.
 
 Example:
   bellows restore cluster.backup && bellows controller
@@ -64,10 +64,10 @@ pub struct RestoreArgs {
     dry_run: bool,
 }
 
-/// Make this stopped controller the only member, after the majority is lost for good
+/// Make this stopped controller the cluster's only controller, after the majority is lost for good
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Changes that only the lost members had are lost. With several survivors, compare them with --dry-run and take the newest.
+Changes that only the lost controllers had are lost. With several survivors, compare them with --dry-run and take the newest.
 
 Example:
   bellows member recover && bellows controller
@@ -82,7 +82,7 @@ pub struct RecoverArgs {
     #[arg(long)]
     dry_run: bool,
 
-    /// Continue although enough members for a quorum accept connections
+    /// Continue although enough controllers for a quorum accept connections
     #[arg(long)]
     force: bool,
 }
@@ -108,7 +108,7 @@ pub fn restore(arguments: RestoreArgs, globals: &Globals) -> Result<(), Failure>
     );
     if data.is_ok() && !dry_run && !globals.json() {
         output::message!(
-            "note: users, tokens and settings are those of the backup. Later revocations are undone, and without a user the pages need no \
+            "note: users, tokens and settings are those of the backup. Later revocations are undone, and without a user the dashboard needs no \
              log-in; check `bellows user ls`, `bellows api-token ls` and `bellows settings ls`"
         );
     }
@@ -124,7 +124,7 @@ pub fn recover(arguments: &RecoverArgs, globals: &Globals) -> Result<(), Failure
         !has_quorum && !arguments.dry_run
     });
     if has_quorum {
-        return Err(Failure::failed("nothing was changed: enough members for a quorum accept connections").hint(
+        return Err(Failure::failed("nothing was changed: enough controllers for a quorum accept connections").hint(
             "start this controller again, and use `bellows member replace` for lost ones; --force recovers anyway",
         ));
     }
@@ -149,13 +149,13 @@ fn print(data: &RecoveredData, written: Option<&Path>, globals: &Globals) -> Res
         (output::local_time(*as_of_unix_ms), units::show_ms(output::now_unix_ms().saturating_sub(*as_of_unix_ms)));
     let next = match written {
         Some(state) => format!(
-            "Start `bellows controller --state {}`, then add controllers with `bellows token --controller`. `bellows orphan ls` lists the later apps, releases, volumes and nodes.",
+            "Start `bellows controller --state {}`, then add controllers with `bellows token --controller`. `bellows orphan ls` lists the later apps, revisions, volumes and nodes.",
             state.display()
         ),
         None => "Nothing was changed.".to_owned(),
     };
     let text = format!(
-        "Cluster {cluster}: {apps} apps and {nodes} nodes as of {time}, {age} ago. Later changes are missing, and overrides and pushed metrics of that time hold again.\n{next}"
+        "Cluster {cluster}: {apps} apps and {nodes} nodes as of {time}, {age} ago. Later changes are missing, and overrides and pushed metrics of that time apply again.\n{next}"
     );
     output::result(globals, data, &text)
 }

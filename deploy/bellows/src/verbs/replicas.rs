@@ -15,11 +15,11 @@ use crate::units;
 
 const AFTER: &str = "\
 Columns: STATE is ordered, pulling, starting, running, stopping or ended, followed by `parked` (receives no new requests) or `unknown` \
-(its node does not report). A standby replica is preparing, standby, or waking while it waits for room. AGE counts from its start.
+(its node does not report). A standby replica is preparing, standby, or waking while it waits for capacity. AGE counts from its start.
 
 Examples:
   bellows replicas web
-  bellows replicas --ended               also ended ones, with their exit codes
+  bellows replicas --ended               also those that exited or were stopped, with their exit codes
   bellows replicas web -o json | jq -r '.[] | select(.ready) | .address'
 
 JSON: a list of {id, app, tenant, node, state, ready, parked, unknown, activity: busy|idle|null, requests, idle_ms, address, \
@@ -33,7 +33,7 @@ pub struct ReplicasArgs {
     /// Only replicas of this app
     app: Option<String>,
 
-    /// Include replicas that ended recently
+    /// Include replicas that exited or were stopped recently
     #[arg(long)]
     ended: bool,
 

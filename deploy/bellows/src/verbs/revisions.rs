@@ -42,24 +42,28 @@ pub enum RevisionCommand {
     },
     /// List the last ten revisions of an app, and what each changed
     #[command(
-        after_help = "Example:\n  bellows history web\n\nJSON: a list of {revision, at_unix_ms, by, serving, waiting, worked, changed}, newest first"
+        after_help = "`bellows rollback --to` takes the number in the column REVISION, not the generation that `bellows apply` prints.\n\n\
+        Example:\n  bellows history web\n\n\
+        JSON: a list of {revision, at_unix_ms, by, serving, waiting, worked, changed}, newest first"
     )]
     History {
         /// The app
         app: String,
     },
-    /// Release an earlier revision again, with its image, files and secrets
-    #[command(after_help = "Example:\n  bellows rollback web --wait\n\nJSON: as `bellows scale`")]
+    /// Roll out an earlier revision again, with its image, files and secrets
+    #[command(
+        after_help = "Examples:\n  bellows rollback web --wait\n  bellows rollback web --to 3\n\nJSON: as `bellows scale`"
+    )]
     Rollback {
         /// The app
         app: String,
-        /// The revision [default: the latest other one that worked]
+        /// The REVISION number from `bellows history`, not the generation that `bellows apply` prints [default: the latest other one that worked]
         #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
         to: Option<u32>,
         #[command(flatten)]
         waiting: WaitFlags,
     },
-    /// Replace all replicas of an app, as a release does
+    /// Replace all replicas of an app, as a rollout does
     #[command(after_help = "Example:\n  bellows restart web --wait\n\nJSON: as `bellows scale`")]
     Restart {
         /// The app
@@ -201,7 +205,7 @@ fn history(revisions: &[AppRevision], globals: &Globals) -> Result<(), Failure> 
         let mut changed: Vec<_> =
             lines.iter().filter_map(|line| line.trim_start_matches("# ").split(':').next()).collect();
         changed.dedup();
-        let state = [(*serving, "serving"), (*waiting, "waiting"), (*worked, "worked"), (index == 0, "on trial")]
+        let state = [(*serving, "serving"), (*waiting, "waiting"), (*worked, "worked"), (index == 0, "being tested")]
             .into_iter()
             .find(|(is, _)| *is)
             .unwrap_or_default()

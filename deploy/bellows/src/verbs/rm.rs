@@ -14,16 +14,16 @@ use crate::waiting::{self, WaitTarget};
 
 const AFTER: &str = "\
 Examples:
-  bellows rm web --wait                  until its last replica has ended
+  bellows rm web --wait                  until its last replica has stopped
   bellows rm web --expect 7              only if the app is still at generation 7
 
-A worker may finish its job first, within its `drain_deadline`. `bellows kill REPLICA` ends one that hangs.
+A worker may finish its job first, within its `drain_deadline`. `bellows kill REPLICA` kills one that hangs.
 
 JSON: {id, app, tenant, generation, changed, image_digest, dry_run}, with --wait also wanted, ready, waited_ms";
 
 /// Remove an app and stop its replicas
 #[derive(Args, Debug)]
-#[command(after_help = AFTER, mut_arg("wait", |flag| flag.help("Wait until its replicas have ended")))]
+#[command(after_help = AFTER, mut_arg("wait", |flag| flag.help("Wait until its replicas have stopped")))]
 pub struct RmArgs {
     /// The app's name
     app: String,
@@ -81,7 +81,7 @@ fn not_found_is_removed(
 fn text(change: &views::ChangeView) -> String {
     let app = &change.app;
     match change.waited.map(|waited| waited.waited_ms) {
-        Some(ms) => format!("{app} removed; its last replica ended after {}.{:03} s", ms / 1_000, ms % 1_000),
+        Some(ms) => format!("{app} removed; its last replica stopped after {}.{:03} s", ms / 1_000, ms % 1_000),
         None => format!("{app} removed; its replicas are stopping"),
     }
 }

@@ -25,7 +25,7 @@ The container has the image, variables, secrets, files, shared volumes, limits a
 Ctrl-C stops the run. Without -i and -t, the run goes on when the connection breaks, and its output and errors come from its log.
 
 Exit codes:
-  the program's own, or 128 + N if signal N ended it
+  the program's own, or 128 + N if signal N killed it
   125  the run could not start, was stopped, its result is unknown, or some of its output is missing
 
 JSON: with --detach, one entry of `bellows job ls`";
@@ -48,7 +48,7 @@ pub struct RunOnceArgs {
     #[arg(long, requires = "command", conflicts_with_all = ["stdin", "tty"])]
     keep_entrypoint: bool,
 
-    /// Stop the run this long after it has started; waiting for room does not count [default: the job's `deadline`, or never]
+    /// Stop the run this long after it has started; waiting for capacity does not count [default: the job's `deadline`, or never]
     #[arg(long, value_name = "DURATION", value_parser = units::duration_ms)]
     deadline: Option<u64>,
 
@@ -95,7 +95,7 @@ pub async fn run(arguments: RunOnceArgs, globals: &Globals) -> Result<(), Failur
     handle
         .stop(None)
         .await
-        .map_err(|failure| failed(failure.hint(format!("the run goes on; `bellows job stop {}` ends it", run.id))))?;
+        .map_err(|failure| failed(failure.hint(format!("the run goes on; `bellows job stop {}` stops it", run.id))))?;
     exec::exit_with(code)
 }
 

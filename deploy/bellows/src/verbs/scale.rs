@@ -22,10 +22,10 @@ Examples:
   bellows scale web 50 --wait            until 50 replicas are ready; prints the time taken
   bellows scale web 0                    stop all replicas and keep the app
   bellows scale web 20 --for 1h          override the policy; it decides again after an hour
-  bellows scale web --resume             end the override now
+  bellows scale web --resume             cancel the override now
   bellows scale web 50 --wait -o json | jq .waited_ms
 
-An app with a policy needs --for. The override applies instead of its min, max and schedule, and survives releases.
+An app with a policy needs --for. The override applies instead of its min, max and schedule, and survives rollouts.
 
 JSON: {id, app, tenant, generation, changed, image_digest, dry_run}, with --wait also wanted, ready, waited_ms";
 
@@ -42,7 +42,7 @@ pub struct ScaleArgs {
     /// Override the app's policy for this time, for example 30m or 2h
     #[arg(long = "for", value_name = "DURATION", value_parser = override_ms)]
     for_ms: Option<u64>,
-    /// End an override, so that the policy decides again
+    /// Cancel an override, so that the policy decides again
     #[arg(long, conflicts_with_all = ["replicas", "for_ms"])]
     resume: bool,
 

@@ -17,7 +17,7 @@ use crate::password;
 
 #[derive(Subcommand, Debug)]
 pub enum SecretCommand {
-    /// Store a secret from a prompt, a file or standard input, and release it to the apps that use it
+    /// Store a secret from a prompt, a file or standard input, and roll it out to the apps that use it
     ///
     /// Text is stored as UTF-8 without a byte order mark. Line ends after a single line are dropped.
     #[command(
@@ -55,7 +55,7 @@ pub async fn run(command: SecretCommand, globals: &Globals) -> Result<(), Failur
             let released = if secret.apps.is_empty() {
                 String::new()
             } else {
-                format!("; released to {}", secret.apps.join(", "))
+                format!("; rolling out to {}", secret.apps.join(", "))
             };
             output::result(
                 globals,

@@ -38,7 +38,7 @@ pub enum SettingsCommand {
     /// Withdraw a permission, or reset a setting; apps that have the permission keep running until they are applied again
     #[command(
         after_help = "Example:\n  bellows settings rm --allow-capability ops:sys_ptrace\n\nEach flag undoes what it does in `bellows settings add`.\n\nJSON: as `bellows settings ls`",
-        mut_arg("require_login", |flag| flag.help("Show the dashboard's pages without a log-in again; refused while there are users, tokens of a tenant, or --require-metrics-token")),
+        mut_arg("require_login", |flag| flag.help("Show the dashboard without a log-in again; refused while there are users, tokens of a tenant, or --require-metrics-token")),
         mut_arg("require_metrics_token", |flag| flag.help("Serve /metrics and /targets without a token again"))
     )]
     Rm {
@@ -53,7 +53,7 @@ pub enum SettingsCommand {
 
 #[derive(Args, Debug)]
 pub struct AcmeFlags {
-    /// Directory of the ACME authority; after a change, all certificates are ordered again [default: Let's Encrypt]
+    /// Directory of the ACME authority; after a change, all certificates are requested again [default: Let's Encrypt]
     #[arg(long, value_name = "URL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     acme_directory: Option<String>,
 
@@ -68,7 +68,7 @@ pub struct AcmeFlags {
 
 #[derive(Args, Debug)]
 pub struct AcmeResetFlags {
-    /// Order certificates from Let's Encrypt
+    /// Request certificates from Let's Encrypt
     #[arg(long)]
     acme_directory: bool,
 

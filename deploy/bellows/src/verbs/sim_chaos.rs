@@ -50,7 +50,7 @@ enum WorkloadName {
     Data,
     /// Send requests and jobs to apps of many kinds that scale on up to 6 nodes
     Traffic,
-    /// Run jobs and migrations, and releases that wait for them, on 10 nodes
+    /// Run jobs and migrations, and rollouts that wait for them, on 10 nodes
     Jobs,
     /// Run scaling and data for each seed
     Both,

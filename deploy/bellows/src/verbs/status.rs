@@ -73,7 +73,10 @@ fn text(status: &StatusResponse, controller: &str) -> Vec<String> {
     if status.members > 1 {
         lines.insert(
             2,
-            format!("members     {} of {} up, the leader is at {}", status.members_up, status.members, status.leader),
+            format!(
+                "quorum      {} of {} controllers up, the leader is at {}",
+                status.members_up, status.members, status.leader
+            ),
         );
     }
     if !status.dashboard.is_empty() {

@@ -284,7 +284,7 @@ fn waiting_for_a_removed_app_ends_when_it_is_gone() {
     let mock = MockController::start();
     let outcome = mock.run(&["rm", "web", "--wait"]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
-    assert!(outcome.out.starts_with("web removed; its last replica ended after "), "{outcome:?}");
+    assert!(outcome.out.starts_with("web removed; its last replica stopped after "), "{outcome:?}");
 }
 
 #[test]
@@ -296,7 +296,7 @@ fn a_timeout_shows_the_reason() {
     --- stdout
     --- stderr
     error: app "slow" has not settled within 300ms: no node has 250m of CPU left
-     mend: the change stays in effect; `bellows explain slow` shows what is missing, --timeout waits longer
+     hint: the change stays in effect; `bellows explain slow` shows what is missing, --timeout waits longer
     "#);
 }
 

@@ -33,7 +33,7 @@ fn no_controller_answers() {
         people.err.starts_with(&format!("error: no controller answers at https://{address} (tried for ")),
         "{people:?}"
     );
-    assert!(people.err.contains("Connection refused") && people.err.contains("\n mend: is it running?"), "{people:?}");
+    assert!(people.err.contains("Connection refused") && people.err.contains("\n hint: is it running?"), "{people:?}");
     let programs = bellows(home.path(), &["apps", "-o", "json"]);
     assert_eq!((programs.code, programs.error()["kind"].as_str()), (3, Some("unreachable")));
 }
@@ -138,7 +138,7 @@ fn another_clusters_controller_is_not_trusted() {
     let outcome = mock.run(&["apps"]);
     assert_eq!(outcome.code, 3, "{outcome:?}");
     assert!(outcome.err.contains("belongs to another cluster than this credential"), "{outcome:?}");
-    assert!(outcome.err.contains("certificate") && outcome.err.contains("mend: pass the credential"), "{outcome:?}");
+    assert!(outcome.err.contains("certificate") && outcome.err.contains("hint: pass the credential"), "{outcome:?}");
     assert!(mock.requests().is_empty());
 }
 
@@ -147,7 +147,7 @@ fn a_certificate_outside_its_time_is_named() {
     for (name, year, code, cause) in [
         ("admin", 2001, 1, "credential.json expired at 2001-12-31"),
         ("bellows-controller", 2001, 3, "error: the certificate of the controller at"),
-        ("bellows-controller", 2999, 3, "mend: compare the controller's clock"),
+        ("bellows-controller", 2999, 3, "hint: compare the controller's clock"),
     ] {
         let mock = MockController::trusting(Arc::new(TestAuthority::with_certificate_of_year(name, year)));
         let outcome = mock.run(&["apps"]);

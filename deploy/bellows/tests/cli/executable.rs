@@ -22,7 +22,7 @@ impl Outcome {
         let document = self.err.lines().find_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
         let Some(error) = document.map(|document| document["error"].clone()) else { return self.err.clone() };
         let hints = error["mend"].as_array().into_iter().flatten().filter_map(|hint| hint.as_str());
-        let hints: String = hints.map(|hint| format!(" mend: {hint}\n")).collect();
+        let hints: String = hints.map(|hint| format!(" hint: {hint}\n")).collect();
         format!("error: {}\n{hints}", error["message"].as_str().unwrap_or_default())
     }
 

@@ -94,7 +94,7 @@ fn not_root() {
         &["bench", "launch", "--count", "10"],
     ] {
         let outcome = as_unprivileged_user(words);
-        check(&outcome, 1, &["must run as root", "mend: run it with sudo"]);
+        check(&outcome, 1, &["must run as root", "hint: run it with sudo"]);
         assert!(!state.exists(), "nothing was made");
     }
     fs::create_dir(&state).expect("a temporary folder");
@@ -132,12 +132,12 @@ fn missing_kernel_features() {
         outcome(unshare)
     };
     let lacks =
-        ["cgroup controller memory (not mounted below /sys/fs/cgroup", "mend: cgroup controller pids: mount cgroup2"];
+        ["cgroup controller memory (not mounted below /sys/fs/cgroup", "hint: cgroup controller pids: mount cgroup2"];
     check(&hidden(&["dev", "--state", text]), 1, &lacks);
     check(&hidden(&["agent", "--controller", "127.0.0.1:1", "--token", "x", "--state", text]), 1, &lacks);
     assert!(!state.exists(), "nothing was made");
     let table = hidden(&["agent", "--check"]);
-    check(&table, 1, &["cannot run replicas", "cgroup controller cpu", "mend: "]);
+    check(&table, 1, &["cannot run replicas", "cgroup controller cpu", "hint: "]);
     assert!(table.out.contains("no container starts"), "{table:?}");
 }
 
@@ -147,7 +147,7 @@ fn two_devs_in_one_folder() {
     let home = tempfile::tempdir().expect("a temporary folder");
     let first = servers::start(dev_command(home.path(), "10.198.0.0/16")).expect("it starts");
     let second = failed(servers::start(dev_command(home.path(), "10.197.0.0/16")));
-    check(&second, 1, &["another `bellows dev` (process ", "mend: stop that one with Ctrl-C", "--state"]);
+    check(&second, 1, &["another `bellows dev` (process ", "hint: stop that one with Ctrl-C", "--state"]);
     let nodes = first.run(&["nodes", "-o", "json"]);
     assert_eq!((nodes.code, nodes.json().as_array().map(Vec::len)), (0, Some(1)), "the first one still works");
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");

@@ -79,7 +79,7 @@ fn invalid_files_are_rejected() {
         std::fs::write(&file, bytes).expect("a temporary file");
         let rejected = mock.run(&["apply", "-f", path]);
         assert_eq!((rejected.code, rejected.out.as_str()), (2, ""), "{title}: {rejected:?}");
-        assert!(rejected.err.contains("\n mend: "), "{title} has no hint: {rejected:?}");
+        assert!(rejected.err.contains("\n hint: "), "{title} has no hint: {rejected:?}");
         writeln!(output, "# {title}\n{}", rejected.error_snapshot(&[(path, "app.yaml")]))
             .expect("writing to a String works");
         let json = mock.run(&["apply", "-f", path, "-o", "json"]).error();

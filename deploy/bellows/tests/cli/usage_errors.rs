@@ -64,7 +64,7 @@ fn mistakes_are_reported_with_their_position() {
     error: stdin has 2 mistakes; nothing was sent
       stdin:3:1: unknown field "replica"; did you mean "replicas"?
       stdin:4:21: resources.memory: expected a size from 1Mi to 64Ti, for example 64Mi, found "lots"
-     mend: `bellows apply --help` shows a complete app file, `bellows schema` describes all fields
+     hint: `bellows apply --help` shows a complete app file, `bellows schema` describes all fields
     "#);
     let json = bellows_with_stdin(Path::new("/nonexistent"), &["apply", "-f", "-", "-o", "json"], yaml);
     let error = json.error();
@@ -92,7 +92,7 @@ fn unreadable_files() {
     ] {
         let outcome = apply(name);
         assert_eq!(outcome.code, code, "{outcome:?}");
-        assert!(outcome.err.contains(text) && outcome.err.contains("mend: "), "{outcome:?}");
+        assert!(outcome.err.contains(text) && outcome.err.contains("hint: "), "{outcome:?}");
     }
 }
 

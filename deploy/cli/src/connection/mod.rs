@@ -209,7 +209,7 @@ impl Connection {
         let message =
             format!("the controller at {} accepted the request, but did not answer within {timeout}", self.address());
         Failure::new(FailureKind::TimedOut, message).hint(
-            "check the controller's log and its other members; a change may still take effect: `bellows apps` shows it",
+            "check the controller's log and the other controllers; a change may still take effect: `bellows apps` shows it",
         )
     }
 

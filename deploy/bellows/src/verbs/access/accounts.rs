@@ -20,7 +20,7 @@ Examples:
   bellows user add ann --role deployer --tenant shop > ann.json
   bellows context add work ann.json      on Ann's machine
 
-Without --tenant, the role applies to your own tenant, or to all if you have none. The credential is printed only once. From the first \
+Without --tenant, the new user belongs to your own tenant, or is a cluster-wide user if you are one. The credential is printed only once. From the first \
 user on, the dashboard needs a log-in.
 
 JSON: the credential, also without --output json";
@@ -32,7 +32,7 @@ Examples:
   bellows api-token create ci --role deployer --as-credential > ci.json
 
 Actions of a viewer: read, logs, monitor. A deployer also has scale, metric, apply, delete, run, exec, secrets, images and volumes, and \
-an admin also audit and cluster. The token is printed only once. It ends at the latest with the user who has created it.
+an admin also audit and cluster. The token is printed only once. It expires at the latest when the user who created it expires or is removed.
 
 JSON: one entry of `bellows api-token ls`, and token";
 
@@ -45,7 +45,7 @@ pub enum UserCommand {
     #[command(after_help = "Example:\n  bellows user ls\n\n\
         JSON: a list of {name, kind, role, tenant, apps, actions, created_by, created_unix_ms, expires_unix_ms}")]
     Ls,
-    /// Revoke a user and the user's tokens, and end their streams and dashboard sessions
+    /// Revoke a user and the user's tokens, and close their streams and dashboard sessions
     ///
     /// For the first user, `admin`, each controller writes a new credential.json, and all copies stop working.
     #[command(
@@ -80,7 +80,7 @@ pub enum ApiTokenCommand {
     /// List the tokens that you may revoke
     #[command(after_help = "Example:\n  bellows api-token ls\n\nJSON: as `bellows user ls`")]
     Ls,
-    /// Revoke a token, and end its streams
+    /// Revoke a token, and close its streams
     #[command(after_help = "Example:\n  bellows api-token rm ci\n\nJSON: as `bellows user rm`")]
     Rm {
         /// The token's name; add --tenant if several tenants have it

@@ -33,7 +33,7 @@ pub struct AuditArgs {
     /// Only records after this sequence number
     #[arg(long, value_name = "SEQUENCE", default_value_t = 0)]
     after: u64,
-    /// Only calls without a valid credential or without the permission
+    /// Only API calls without a valid credential or without the permission
     #[arg(long)]
     refused: bool,
 }

@@ -32,7 +32,7 @@ pub(super) fn check(state: &Path) -> Vec<Finding> {
             "disk",
             free > size / 20,
             format!("{} of {} free", show_bytes(free), show_bytes(size)),
-            "make room, for example with `bellows image prune`",
+            "free disk space, for example with `bellows image prune`",
         ));
     }
     findings.push(super::swap::check());

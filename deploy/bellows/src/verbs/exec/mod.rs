@@ -32,11 +32,11 @@ Examples:
   cat dump.sql | bellows exec -i db -- restore  with standard input
   bellows exec web --user www-data --workdir /srv --env DEBUG=1 -- ./check
 
-The program runs in the replica's namespaces and cgroups, with the same limits and permissions as the app. If this command ends first, \
+The program runs in the replica's namespaces and cgroups, with the same limits and permissions as the app. If this command exits first, \
 the program and its process group are killed.
 
 Exit codes:
-  the program's own, or 128 + N if signal N ended it
+  the program's own, or 128 + N if signal N killed it
   125  Bellows failed: no such replica, not running, no controller answers, ...
   126  the program exists but cannot be executed
   127  the program does not exist";

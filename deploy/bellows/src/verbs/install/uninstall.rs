@@ -12,7 +12,7 @@ use crate::verbs::agent::{self, AgentArgs};
 
 const AFTER: &str = "\
 Stops and disables the service, and removes the unit and the executable that `bellows install` has written. An agent's replicas get SIGTERM \
-and 10 seconds to end, so drain the node first. The settings and the state folder, with keys and volumes, stay.
+and 10 seconds to exit, so drain the node first. The settings and the state folder, with keys and volumes, stay.
 
 Example:
   bellows drain n3 --wait && bellows uninstall agent && bellows node rm n3

@@ -54,7 +54,7 @@ async fn of_replica(
     let known = known_replicas(connection, "", globals).await?.into_iter().find(|one| one.id == Some(wanted));
     let Replica { tenant, app, .. } = known.ok_or_else(|| {
         Failure::not_found(format!("there is no replica {id}"))
-            .hint(format!("if it ended longer ago, use `bellows logs APP --replica {id}`"))
+            .hint(format!("if the replica stopped longer ago, use `bellows logs APP --replica {id}`"))
     })?;
     let filter = LogFilter { replicas: vec![wanted], ..filter(arguments) };
     Ok((request(tenant, app, filter, arguments), Some(wanted)))

@@ -15,7 +15,7 @@ use crate::{output, units};
 const AFTER: &str = "\
 Examples:
   bellows logs web --tail 20             the app's current replicas, each line prefixed with the replica's id
-  bellows logs web --since 2h -t         also ended replicas, merged by time, with the time of each line
+  bellows logs web --since 2h -t         also former replicas, merged by time, with the time of each line
   bellows logs web --grep '(?i)error'    search everything that is kept
   bellows logs web -f                    continue with new lines and new replicas, until Ctrl-C
   bellows logs web --access --tail 50    the last requests, if the app file has `logs: {access: true}`
@@ -43,19 +43,19 @@ pub struct LogsArgs {
     #[arg(long, value_name = "LINES")]
     tail: Option<u32>,
 
-    /// Only lines that are newer than this, also those of ended replicas
+    /// Only lines that are newer than this, also those of replicas that no longer run
     #[arg(long, value_name = "DURATION", value_parser = units::duration_ms)]
     since: Option<u64>,
 
-    /// Everything that is kept, also the lines of ended replicas
+    /// Everything that is kept, also the lines of replicas that no longer run
     #[arg(short, long)]
     all: bool,
 
-    /// Only lines that match this regular expression, also those of ended replicas
+    /// Only lines that match this regular expression, also those of replicas that no longer run
     #[arg(long, value_name = "PATTERN", value_parser = pattern, allow_hyphen_values = true)]
     grep: Option<String>,
 
-    /// Only lines of this replica of the app, also if it ended long ago; can be repeated
+    /// Only lines of this replica of the app, also if it stopped long ago; can be repeated
     #[arg(long, value_name = "REPLICA")]
     replica: Vec<ReplicaId>,
 

@@ -162,7 +162,7 @@ async fn copy_log(
 fn unreadable(source: &LogSource, id: &str, failure: Failure) -> Failure {
     match source.node.as_str() {
         "" if failure.kind() == FailureKind::NotFound => {
-            failure.hint(format!("if it ended longer ago, use `bellows logs APP --replica {id}`"))
+            failure.hint(format!("if the replica stopped longer ago, use `bellows logs APP --replica {id}`"))
         }
         "" => failure,
         node => failure.context(&format!("cannot read the log of replica {id} on node \"{node}\"")),
