@@ -113,7 +113,7 @@ tests:
           - exp_labels: {severity: ticket, tenant: shop, app: slow}
             exp_annotations:
               summary: A tenth of the responses of shop/slow take 8.35s or longer
-              description: "`bellows explain APP` shows held requests and CPU throttling. Without either, the app or something that it calls is slow."
+              description: "`bellows explain APP` shows queued requests and CPU throttling. Without either, the app or something that it calls is slow."
   - name: alerts fire without a break through a change of leader, which is at 6m and leaves a gap of 45 s
     interval: 15s
     input_series:

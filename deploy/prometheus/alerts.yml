@@ -106,7 +106,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the responses of {{ $labels.tenant }}/{{ $labels.app }} have status 5xx"
-          description: "`bellows logs APP` shows the app's own errors, `bellows explain APP` the requests that the ingress refused. After a release, use `bellows rollback APP`."
+          description: "`bellows logs APP` shows the app's own errors, `bellows explain APP` the requests that the ingress refused. After a rollout, use `bellows rollback APP`."
       - alert: BellowsHighLatency
         expr: |
           bellows:app_latency_seconds:p90_2m > on (tenant, app) group_left bellows:threshold:latency_seconds
@@ -115,7 +115,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: A tenth of the responses of {{ $labels.tenant }}/{{ $labels.app }} take {{ $value | humanizeDuration }} or longer
-          description: "`bellows explain APP` shows held requests and CPU throttling. Without either, the app or something that it calls is slow."
+          description: "`bellows explain APP` shows queued requests and CPU throttling. Without either, the app or something that it calls is slow."
       - alert: BellowsStuckAtMax
         expr: max without (instance) (max_over_time(bellows_app_trouble{kind="at_max"}[90s]))
         for: 5m
@@ -135,7 +135,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: A run of {{ $labels.tenant }}/{{ $labels.app }} waits for room in its tenant's quota
+          summary: A run of {{ $labels.tenant }}/{{ $labels.app }} waits, because it does not fit into its tenant's quota
           description: "`bellows job ls APP` shows the run, `bellows quota ls` the limits and their use. Raise the quota, or scale down other apps of the tenant."
       # A replacement looks healthy until it fails too. The range bridges that time as well.
       - alert: BellowsCrashLoop
@@ -144,7 +144,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Replicas of {{ $labels.tenant }}/{{ $labels.app }} keep crashing
-          description: "`bellows logs APP --previous` shows the last attempt, `bellows explain APP` the exit code. After a release, use `bellows rollback APP`."
+          description: "`bellows logs APP --previous` shows the last attempt, `bellows explain APP` the exit code. After a rollout, use `bellows rollback APP`."
       - alert: BellowsOutOfMemory
         expr: max without (instance) (max_over_time(bellows_app_trouble{kind="out_of_memory"}[90s]))
         for: 3m
@@ -171,7 +171,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: The release of {{ $labels.tenant }}/{{ $labels.app }} does not finish
+          summary: The rollout of {{ $labels.tenant }}/{{ $labels.app }} does not finish
           description: "`bellows explain APP` shows what the new replicas wait for. Apply a corrected file, or use `bellows rollback APP`."
       - alert: BellowsMetricMissing
         expr: max without (instance) (max_over_time(bellows_app_trouble{kind="metric"}[90s]))
@@ -185,7 +185,7 @@ groups:
         for: 3m
         labels: {severity: ticket}
         annotations:
-          summary: No node has room for {{ $labels.tenant }}/{{ $labels.app }}
+          summary: No node has capacity for {{ $labels.tenant }}/{{ $labels.app }}
           description: "`bellows explain APP` names what is missing. Add or uncordon a node, or lower the app's `resources`."
       - alert: BellowsNoControllerAnswers
         expr: absent(up{job="bellows"} == 1)
@@ -205,15 +205,15 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: The {{ $labels.certificate }} certificate of {{ or $labels.host $labels.node $labels.instance "the cluster" }} ends within 21 days
-          description: "The label `certificate` says which. `bellows doctor` and the manual's page on alerts name the remedy."
+          summary: The {{ $labels.certificate }} certificate of {{ or $labels.host $labels.node $labels.instance "the cluster" }} expires within 21 days
+          description: "The label `certificate` says which. `bellows doctor` and `docs/reference/alerts.md` name the remedy."
       - alert: BellowsCertificateFails
         expr: max without (instance) (max_over_time(bellows_app_trouble{kind="certificate"}[90s]))
         for: 30m
         labels: {severity: ticket}
         annotations:
           summary: A route of {{ $labels.tenant }}/{{ $labels.app }} gets no new certificate
-          description: "`bellows explain APP` shows the cause, the end of the present certificate, and the time of the next order."
+          description: "`bellows explain APP` shows the cause, when the present certificate expires, and the time of the next certificate request."
       - alert: BellowsVolumeProblem
         expr: max without (instance) (max_over_time(bellows_volume_problem[90s])) > 0
         for: 2m
@@ -232,4 +232,4 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The disk of {{ or $labels.node $labels.instance }} has less than a tenth free
-          description: "Make room with `bellows image prune`, `bellows volume rm` or `bellows volume move`. A controller stops when its disk is full."
+          description: "Free disk space with `bellows image prune`, `bellows volume rm` or `bellows volume move`. A controller stops when its disk is full."
