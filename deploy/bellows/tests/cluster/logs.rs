@@ -210,3 +210,22 @@ fn a_follower_goes_on_after_the_controller_and_the_agent_were_killed() {
     parts.cli.json(&["rm", "web", "--wait"]);
     parts.end();
 }
+
+#[test]
+fn the_previous_attempt_of_an_app_is_that_of_its_restarted_replicas() {
+    machine(&["busybox"]);
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    cli.apply(&app("web", "[sh, -c, 'echo $BELLOWS_REPLICA; exec sleep 100000']", "replicas: 2"), &["--wait"]);
+    cli.fails(&["logs", "web", "--previous"], "bellows logs web --all");
+
+    let crashed = field(&cli.replicas("web")[0], "id");
+    // The crash can stop this command too, so its result says nothing.
+    cli.exec(&crashed, &["busybox", "killall", "sleep"]);
+    let printed = eventually(|| {
+        let output = cli.run(&["logs", "web", "--previous"]);
+        output.status.success().then(|| text(&output.stdout)).ok_or_else(|| text(&output.stderr))
+    });
+    assert_eq!(printed, format!("{crashed}\n"));
+    cluster.end();
+}

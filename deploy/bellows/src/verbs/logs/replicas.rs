@@ -28,7 +28,8 @@ pub(super) async fn print_logs(
 ) -> Result<(), Failure> {
     let mut sources = Vec::new();
     for subject in &arguments.subjects {
-        sources.extend(sources_of(&mut connection, subject, globals).await?);
+        let found = sources_of(&mut connection, subject, globals).await?;
+        sources.extend(if arguments.previous { with_previous_attempt(found, subject)? } else { found });
     }
     let format: Format = match sources.len() {
         1 => |_, rest| std::mem::take(rest),
@@ -64,6 +65,17 @@ async fn sources_of(connection: &mut Connection, subject: &str, globals: &Global
     let source =
         |replica: Replica| Some(LogSource { id: replica.id?, node: replica.node, restarted: replica.attempt > 1 });
     Ok(running.into_iter().filter_map(source).collect())
+}
+
+/// Leaves out an app's replicas that have never restarted, such as the old ones during a failing rollout.
+fn with_previous_attempt(mut sources: Vec<LogSource>, subject: &str) -> Result<Vec<LogSource>, Failure> {
+    // The attempt of a replica that was given by its id is not known here. Its agent checks it.
+    sources.retain(|source| source.restarted || source.node.is_empty());
+    if sources.is_empty() {
+        return Err(Failure::failed(format!("no current replica of app \"{subject}\" has a previous attempt"))
+            .hint(format!("`bellows logs {subject} --all` also shows replicas that were replaced")));
+    }
+    Ok(sources)
 }
 
 fn request(replica: types::ReplicaId, arguments: &LogsArgs) -> LogsRequest {
