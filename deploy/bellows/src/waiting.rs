@@ -261,7 +261,7 @@ fn joined_causes(state: String, problem: Option<String>) -> String {
 pub fn ready_text(result: &WaitResult) -> String {
     let WaitResult { wanted, ready, waited_ms } = result;
     let state = if (*wanted, *ready) == (0, 0) {
-        "settled with none in service".to_owned()
+        "settled at 0 replicas".to_owned()
     } else {
         format!("{ready} of {wanted} ready")
     };

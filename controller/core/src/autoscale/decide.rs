@@ -106,10 +106,7 @@ impl ScalingState {
         let (code, what) = match origin {
             UnorderedStart::Allowance => {
                 self.up.note(now, required - before);
-                (
-                    "allowance_used",
-                    "an agent started a replica for queued requests, with its permission to do so without the leader",
-                )
+                ("allowance_used", "a node started a replica by itself, because requests were queued")
             }
             UnorderedStart::Wake => ("woken", "a request woke a standby replica"),
             UnorderedStart::EarlierLeader => ("inherited", "an earlier leader started replicas after its last record"),

@@ -129,7 +129,7 @@ fn bounds_fact(scaling: &ScalingState, bounds: &Autoscaling) -> String {
         under if under < bounds.min => format!("raised to policy.min ({})", bounds.min),
         _ => format!("between {} and {}", bounds.min, bounds.max),
     };
-    format!("required: {largest}, with {} spare {required}: {limited}", bounds.spare)
+    format!("required: {largest} for the load + {} spare = {required}; {limited}", bounds.spare)
 }
 
 fn overdue_fact(scaling: &ScalingState) -> Option<String> {

@@ -14,7 +14,7 @@ use crate::units;
 
 const AFTER: &str = "\
 Columns: READY is ready/wanted replicas. STATE is settled (all wanted replicas are ready), settling (replicas are starting, stopping or \
-failing), short (some replicas have no node) or removing. SCALED BY is the policy, or `you` when the number of replicas is fixed. \
+failing), short (some replicas have no node) or removing. SCALED BY is the policy, or `fixed` for a fixed number of replicas. \
 STANDBY appears when an app has standby replicas: how many a request can wake, the memory that they save, and \
 how long the latest wake and the latest cold start took.
 
@@ -62,7 +62,7 @@ fn table(apps: &[AppView], with_tenant: bool) -> Result<(), Failure> {
         cells.extend(with_standby.then(|| standby_text(app)));
         cells.extend([
             app.state.to_owned(),
-            app.policy.clone().unwrap_or_else(|| "you".to_owned()),
+            app.policy.clone().unwrap_or_else(|| "fixed".to_owned()),
             app.image.clone(),
             views::reason_text(&app.reason),
         ]);
