@@ -227,5 +227,14 @@ fn the_previous_attempt_of_an_app_is_that_of_its_restarted_replicas() {
         output.status.success().then(|| text(&output.stdout)).ok_or_else(|| text(&output.stderr))
     });
     assert_eq!(printed, format!("{crashed}\n"));
+
+    // Between two replicas, a crashing app has only stopped ones.
+    cli.apply(&app("broken", "[sh, -c, 'echo boom; exit 1']", ""), &[]);
+    eventually(|| {
+        let rows = cli.replicas("broken");
+        rows.iter().any(|row| row["attempt"].as_u64() > Some(1)).then_some(()).ok_or_else(|| format!("{rows:?}"))
+    });
+    cli.json(&["scale", "broken", "0", "--wait"]);
+    assert_eq!(text(&cli.run(&["logs", "broken", "--previous"]).stdout), "boom\n");
     cluster.end();
 }

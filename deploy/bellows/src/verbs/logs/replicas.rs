@@ -47,14 +47,14 @@ struct LogSource {
     id: types::ReplicaId,
     /// Empty if the replica was given by its id.
     node: String,
-    /// Whether its process ran before.
-    restarted: bool,
+    /// Whether its process ran before. Only its agent knows that if the replica has stopped, or was given by its id.
+    restarted: Option<bool>,
 }
 
 /// Returns the replica with this id, or the replicas of the app with this name.
 async fn sources_of(connection: &mut Connection, subject: &str, globals: &Globals) -> Result<Vec<LogSource>, Failure> {
     if let Ok(id) = subject.parse::<ReplicaId>() {
-        return Ok(vec![LogSource { id: views::wire_replica_id(id), node: String::new(), restarted: false }]);
+        return Ok(vec![LogSource { id: views::wire_replica_id(id), node: String::new(), restarted: None }]);
     }
     let running = views::replicas_for_log_files(known_replicas(connection, subject, globals).await?);
     if running.is_empty() {
@@ -62,17 +62,18 @@ async fn sources_of(connection: &mut Connection, subject: &str, globals: &Global
             "`bellows explain {subject}` shows why, and `bellows logs {subject} --all` what earlier ones wrote"
         )));
     }
-    let source =
-        |replica: Replica| Some(LogSource { id: replica.id?, node: replica.node, restarted: replica.attempt > 1 });
+    let source = |replica: Replica| {
+        let restarted = replica.ended.is_none().then_some(replica.attempt > 1);
+        Some(LogSource { id: replica.id?, node: replica.node, restarted })
+    };
     Ok(running.into_iter().filter_map(source).collect())
 }
 
 /// Leaves out an app's replicas that have never restarted, such as the old ones during a failing rollout.
 fn with_previous_attempt(mut sources: Vec<LogSource>, subject: &str) -> Result<Vec<LogSource>, Failure> {
-    // The attempt of a replica that was given by its id is not known here. Its agent checks it.
-    sources.retain(|source| source.restarted || source.node.is_empty());
+    sources.retain(|source| source.restarted != Some(false));
     if sources.is_empty() {
-        return Err(Failure::failed(format!("no current replica of app \"{subject}\" has a previous attempt"))
+        return Err(Failure::failed(format!("no current replica of app \"{subject}\" has been restarted"))
             .hint(format!("`bellows logs {subject} --all` also shows replicas that were replaced")));
     }
     Ok(sources)
@@ -133,7 +134,7 @@ async fn read(
     let result = copy_log(&source, request, connection.clone(), &sender, format).await;
     match result {
         // The new attempt has written nothing yet: show why the last one ended.
-        Ok(false) if source.restarted && !request.follow && !request.previous => {
+        Ok(false) if source.restarted == Some(true) && !request.follow && !request.previous => {
             let request = LogsRequest { previous: true, ..request };
             copy_log(&source, request, connection, &sender, format).await.map(drop)
         }
