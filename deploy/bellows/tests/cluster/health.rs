@@ -77,10 +77,11 @@ fn a_failed_liveness_check_restarts_the_replica() {
     let bench = with_busybox(&["--nodes", "1"]);
     let cli = &bench.dev.cli;
     let check = "startup: {tcp: 8080, period: 100ms}\n\
-                 liveness: {exec: [sh, -c, \"! busybox test -e /www/sick || { echo it is sick; exit 3; }\"], period: 100ms, failure_threshold: 2}";
+                 liveness: {exec: [sh, -c, \"! busybox test -e /dev/shm/sick || { echo it is sick; exit 3; }\"], period: 100ms, failure_threshold: 2}";
     cli.apply(&server(check), &["--wait"]);
     let before = only(cli, "id");
-    run(cli, "echo yes > /www/sick");
+    // A restart empties /dev/shm, so the second attempt stays healthy.
+    run(cli, "echo yes > /dev/shm/sick");
     let row = until(cli, "the second attempt is ready", |row| row["attempt"] == 2 && is_ready(row));
     assert_eq!(field(&row, "id"), before, "in place");
     let events = cli.json_lines(&["events", "--app", "web"]);

@@ -231,10 +231,11 @@ fn the_previous_attempt_of_an_app_is_that_of_its_restarted_replicas() {
     // Between two replicas, a crashing app has only stopped ones.
     cli.apply(&app("broken", "[sh, -c, 'echo boom; exit 1']", ""), &[]);
     eventually(|| {
-        let rows = cli.replicas("broken");
-        rows.iter().any(|row| row["attempt"].as_u64() > Some(1)).then_some(()).ok_or_else(|| format!("{rows:?}"))
+        let log = text(&cli.run(&["logs", "broken", "--all"]).stdout);
+        (log.matches("boom").count() >= 2).then_some(()).ok_or(log)
     });
     cli.json(&["scale", "broken", "0", "--wait"]);
-    assert_eq!(text(&cli.run(&["logs", "broken", "--previous"]).stdout), "boom\n");
+    let output = cli.run(&["logs", "broken", "--previous"]);
+    assert_eq!(text(&output.stdout), "boom\n", "{output:?}");
     cluster.end();
 }
