@@ -58,10 +58,10 @@ fn completed(example: &str) -> String {
     added + example
 }
 
-/// Turns a `size` of 20Gi into 200Mi, so that the result does not depend on this machine's free disk space.
+/// Turns a `size` of 20Gi into 32Mi, so that the result does not depend on this machine's free disk space.
 fn with_small_volumes(yaml: &str) -> String {
     let shrink = |part: &str| match part.split_once("Gi") {
-        Some((number, rest)) if number.parse::<u32>().is_ok() => format!("{number}0Mi{rest}"),
+        Some((number, rest)) if number.parse::<u32>().is_ok() => format!("32Mi{rest}"),
         _ => part.to_owned(),
     };
     yaml.split("size: ").map(shrink).collect::<Vec<_>>().join("size: ")
@@ -125,14 +125,15 @@ fn every_yaml_example_is_admitted() {
     prepare(&cluster.local.cli, cluster.folder.path());
     let schema = cluster.local.cli.json(&["schema"]);
     let app_fields = schema["properties"].as_object().expect("the fields of an app").keys().map(String::as_str);
-    // A text without any of these configures another program, such as Prometheus.
     let own_fields: Vec<_> = app_fields.chain(["services"]).collect();
+    // Other texts configure another program, such as Prometheus. A CI workflow has `jobs`, and shares field names with apps.
+    let is_own = |text: &&String| own_fields.iter().any(|name| has_field(text, name)) && !has_field(text, "jobs");
 
     let mut checked = 0;
     let mut refused = Vec::new();
     for page in pages() {
         let found = examples(&fs::read_to_string(&page).expect("a readable page"));
-        for example in found.iter().filter(|example| own_fields.iter().any(|name| has_field(example, name))) {
+        for example in found.iter().filter(is_own) {
             checked += 1;
             refused.extend(cluster.check(example).err().map(|error| format!("{}:\n{example}{error}", page.display())));
         }
