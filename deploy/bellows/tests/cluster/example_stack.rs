@@ -1,6 +1,5 @@
 //! The manual's example stack on three nodes, with images made of this machine's programs.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{TryRecvError, sync_channel};
@@ -112,13 +111,7 @@ fn load_images(cli: &Cli) {
     };
     load("nginx:1.27", vec!["/usr/sbin/nginx".into()]);
 
-    let python = fs::canonicalize("/usr/bin/python3").expect("the driver depends on it");
-    let library = fs::read_dir(Path::new("/usr/lib").join(python.file_name().expect("a file"))).expect("installed");
-    let modules = library.flatten().filter(|entry| !entry.file_name().to_string_lossy().starts_with("config-"));
-    load(
-        "python-psycopg2",
-        modules.map(|entry| entry.path()).chain([DRIVER.into(), "/usr/bin/python3".into()]).collect(),
-    );
+    load("python-psycopg2", [super::images::python_files(), vec![DRIVER.into()]].concat());
 
     let home = super::images::postgres_home();
     let files = "bin/initdb bin/postgres bin/psql lib/plpgsql.so lib/dict_snowball.so /bin/sh /bin/cat /bin/rm /bin/mv \

@@ -102,23 +102,21 @@ pub fn python(is_wanted: fn(&str) -> bool) -> OfficialImage {
         ("/etc/pip.conf", "[install]\nno-index = yes\nno-deps = yes\nbreak-system-packages = yes\n"),
         (&driver, "Metadata-Version: 2.1\nName: psycopg2-binary\nVersion: 2\n"),
     ];
-    OfficialImage::new("python:3.13-slim", python_files(is_wanted), &pip, "python3")
+    OfficialImage::new("python:3.13-slim", python_with_packages(is_wanted), &pip, "python3")
 }
 
-fn python_files(is_wanted: fn(&str) -> bool) -> Vec<PathBuf> {
+fn python_with_packages(is_wanted: fn(&str) -> bool) -> Vec<PathBuf> {
     let entries = |folder: &Path, is_kept: &dyn Fn(&str) -> bool| -> Vec<PathBuf> {
         let all = fs::read_dir(folder).expect("it is installed").flatten();
         all.filter(|entry| is_kept(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect()
     };
-    let python = fs::canonicalize("/usr/bin/python3").expect("it is installed");
-    let library = Path::new("/usr/lib").join(python.file_name().expect("a file"));
     let packages = Path::new(PYTHON_PACKAGES);
     [
-        entries(&library, &|name| !name.starts_with("config-")),
+        images::python_files(),
         entries(packages, &|name| is_wanted(name) && name != "django" && !name.ends_with(".pth")),
         // Most of Django's files are in `contrib`, which no example uses.
         entries(&packages.join("django"), &|name| is_wanted("django") && name != "contrib"),
-        ["/usr/bin/python3", "/usr/bin/pip", "/usr/bin/gunicorn", "/usr/share/zoneinfo"].map(PathBuf::from).into(),
+        ["/usr/bin/pip", "/usr/bin/gunicorn", "/usr/share/zoneinfo"].map(PathBuf::from).into(),
     ]
     .concat()
 }

@@ -23,11 +23,7 @@ fn app_file(heading: &str) -> String {
 }
 
 fn load_python(cli: &Cli, names: &[&str], more: &[PathBuf]) {
-    let python = fs::canonicalize("/usr/bin/python3").expect("it is installed");
-    let library = fs::read_dir(Path::new("/usr/lib").join(python.file_name().expect("a file"))).expect("installed");
-    let modules = library.flatten().filter(|entry| !entry.file_name().to_string_lossy().starts_with("config-"));
-    let paths: Vec<PathBuf> =
-        modules.map(|entry| entry.path()).chain(["/usr/bin/python3".into()]).chain(more.iter().cloned()).collect();
+    let paths = [&images::python_files(), more].concat();
     let texts = [("/etc/passwd", "root:x:0:0::/:/bin/sh\n"), ("/tasks.py", TASKS)];
     let work = tempfile::tempdir().expect("a temporary folder");
     let layout = image_of(&paths.iter().map(PathBuf::as_path).collect::<Vec<_>>(), &texts)(work.path());

@@ -144,3 +144,12 @@ pub fn postgres_home() -> PathBuf {
     let homes = std::fs::read_dir("/usr/lib/postgresql").expect("it is installed").flatten().map(|entry| entry.path());
     homes.filter(|home| home.join("bin/initdb").exists()).max().expect("a server is installed")
 }
+
+/// Returns this machine's Python with its standard library, without the files for compiling extensions.
+pub fn python_files() -> Vec<PathBuf> {
+    let python = std::fs::canonicalize("/usr/bin/python3").expect("it is installed");
+    let library = std::fs::read_dir(Path::new("/usr/lib").join(python.file_name().expect("a file")));
+    let entries = library.expect("it is installed").flatten();
+    let modules = entries.filter(|entry| !entry.file_name().to_string_lossy().starts_with("config-"));
+    modules.map(|entry| entry.path()).chain(["/usr/bin/python3".into()]).collect()
+}
