@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc::{TryRecvError, sync_channel};
+use std::time::{Duration, Instant};
 
 use bellows_testkit::needs;
 
@@ -20,6 +21,9 @@ const PROJECT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/examples/
 const SITE: &str = "127.0.0.1:8000";
 /// More than one replica should take.
 const CLIENTS: usize = 16;
+/// Longer than nginx waits for Django, so that a request that hangs shows as status 504. Gunicorn listens before it has
+/// loaded Django, so the first requests of a new replica are as slow as the machine is busy.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(70);
 const SECOND_MIGRATION: &str = r#"from django.db import migrations
 class Migration(migrations.Migration):
     dependencies = [("shop", "0001_initial")]
@@ -97,9 +101,13 @@ fn upload_and_report(cli: &Cli, folder: &Path) {
 
 /// Counts the status lines and errors that clients get while `change` runs.
 fn statuses_during(change: impl FnOnce()) -> BTreeMap<String, usize> {
-    let status = || match http::get(SITE.parse().expect("an address"), "/") {
-        Ok(response) => response.lines().next().unwrap_or_default().to_owned(),
-        Err(error) => error.to_string(),
+    let status = || {
+        let began = Instant::now();
+        let status = match http::get_within(SITE.parse().expect("an address"), "/", CLIENT_TIMEOUT) {
+            Ok(response) => response.lines().next().unwrap_or_default().to_owned(),
+            Err(error) => error.to_string(),
+        };
+        (status, began.elapsed())
     };
     let (running, clients): (Vec<_>, Vec<_>) = (0..CLIENTS)
         .map(|_| {
@@ -111,8 +119,11 @@ fn statuses_during(change: impl FnOnce()) -> BTreeMap<String, usize> {
     change();
     drop(running);
     let mut counts = BTreeMap::new();
-    for status in clients.into_iter().flat_map(|client| client.join().expect("it only collects")) {
+    let mut longest = Duration::ZERO;
+    for (status, took) in clients.into_iter().flat_map(|client| client.join().expect("it only collects")) {
         *counts.entry(status).or_default() += 1;
+        longest = longest.max(took);
     }
+    println!("the slowest answer took {longest:?}");
     counts
 }
