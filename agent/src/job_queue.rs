@@ -21,6 +21,8 @@ pub(crate) enum Job {
     },
     /// Apply the app's own CPU limit after the start.
     LimitCpu {
+        /// See `Effect::LimitCpu`.
+        is_borrowed: bool,
         replica: ReplicaId,
         attempt: u32,
         spec: Arc<AppSpec>,

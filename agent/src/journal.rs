@@ -10,6 +10,8 @@ use bellows_agent_core::Record;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use prost::Message;
+use bellows_types::Leadership;
+use bellows_types::capacity::AppBooking;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -58,6 +60,23 @@ struct Entry {
     /// The whole app spec, hex-encoded, beside a `Record::Spec`.
     #[serde(rename = "spec", default, skip_serializing_if = "Option::is_none")]
     spec: Option<String>,
+    /// A `Record::Bookings` is stored here, beside a record that changes nothing. So earlier releases can read the line.
+    #[serde(rename = "bookings", default, skip_serializing_if = "Option::is_none")]
+    bookings: Option<Vec<AppBooking>>,
+}
+
+impl Entry {
+    fn new(record: Record, spec: Option<String>) -> Self {
+        match record {
+            // The highest fence counts.
+            Record::Bookings(list) => Self { record: Record::Fence(Leadership::default()), spec, bookings: Some(list) },
+            record => Self { record, spec, bookings: None },
+        }
+    }
+
+    fn into_record(self, specs: &mut SpecStore) -> Record {
+        self.bookings.map_or_else(|| specs.restore(self.record, self.spec), Record::Bookings)
+    }
 }
 
 #[derive(Debug)]
@@ -83,7 +102,7 @@ impl Journal {
         let file = open_to_append(path)?;
         file.set_len(good_bytes).map_err(file_error("cut off the incomplete end of", path))?;
         let next_number = entries.len() as u64;
-        let records = entries.into_iter().map(|entry| specs.restore(entry.record, entry.spec)).collect();
+        let records = entries.into_iter().map(|entry| entry.into_record(specs)).collect();
         let path = path.to_owned();
         let mut journal =
             Self { path, file, next_number, bytes: good_bytes, compact_at: COMPACT_BYTES, reserved_to: 0 };
@@ -175,7 +194,7 @@ impl Journal {
                 Record::Spec { digest, .. } => specs.find(digest).map(|spec| hex::encode(spec.encode_to_vec())),
                 _ => None,
             };
-            let json = serde_json::to_string(&Entry { record: record.clone(), spec }).map_err(JournalError::Encode)?;
+            let json = serde_json::to_string(&Entry::new(record.clone(), spec)).map_err(JournalError::Encode)?;
             let body = format!("{} {json}", self.next_number);
             lines.extend_from_slice(format!("{} {body}\n", checksum(body.as_bytes())).as_bytes());
             self.next_number += 1;
@@ -264,6 +283,20 @@ mod tests {
         let (kept, specs) = reopen(&path).expect("a valid journal");
         assert_eq!(kept, records());
         assert_eq!(specs.find(&SpecDigest([7; 32])).map(|spec| spec.name.clone()), Some("web".to_owned()));
+    }
+
+    #[test]
+    fn bookings_are_stored_in_a_line_that_earlier_releases_can_read() {
+        let (_dir, path) = written_journal();
+        let (mut journal, _) = Journal::open(&path, &mut SpecStore::default()).expect("a valid journal");
+        let booking = AppBooking { app: bellows_types::AppId(3), total: Default::default(), sources: Vec::new() };
+        let record = Record::Bookings(vec![booking]);
+        journal.append(std::slice::from_ref(&record), &spec_store()).expect("appended");
+
+        let text = fs::read_to_string(&path).expect("readable");
+        let stored = r#"{"record":{"Fence":{"incarnation":0,"term":0}},"bookings":[{"app":3,"total":{"cpu":0,"memory":0},"sources":[]}]}"#;
+        assert!(text.contains(stored), "{text}");
+        assert_eq!(reopen(&path).expect("a valid journal").0.last(), Some(&record));
     }
 
     #[test]

@@ -125,6 +125,8 @@ fn io_limits(rates: DiskRates) -> IoLimits {
     }
 }
 
+pub(crate) const LOWEST_CPU_WEIGHT: u64 = 1;
+
 /// A value of zero in the spec means the runtime's default. Without a weight, the reserved CPU decides how much a replica gets when others
 /// want it too.
 pub(crate) fn container_limits(app: &AppSpec) -> ContainerLimits {

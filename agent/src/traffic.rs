@@ -31,7 +31,7 @@ pub(crate) struct AllowancePush {
     pub(crate) version: u64,
     pub(crate) specs: Vec<(SpecDigest, types::AppSpec)>,
     pub(crate) allowances: Vec<Allowance>,
-    pub(crate) kept: Vec<bellows_types::KeptRoom>,
+    pub(crate) bookings: Vec<bellows_types::capacity::AppBooking>,
 }
 
 pub(crate) fn entrance_push(push: wire::Entrances) -> Result<EntrancePush, InvalidMessage> {
@@ -56,7 +56,7 @@ pub(crate) fn allowance_push(push: wire::Allowances) -> Result<AllowancePush, In
         version: push.version,
         specs: convert::specs(push.specs)?,
         allowances: convert_all("allowances", push.allowances)?,
-        kept: push.kept.into_iter().map(Into::into).collect(),
+        bookings: convert_all("kept", push.kept)?,
     })
 }
 
@@ -73,6 +73,7 @@ pub(crate) fn wire_traffic(
         oldest_held_ms: demand.oldest_held.0,
         refused: demand.refused,
         metered: Some(demand.metered.into()),
+        callers: demand.callers.iter().map(|caller| caller.0).collect(),
         last_refused: demand.last_refusal.map(|(why, ago)| wire::RefusedRequest { why, ago_ms: ago.0 }),
     };
     let replica = |(id, in_flight): (ReplicaId, u32)| wire::ReplicaTraffic { id: Some(id.into()), in_flight };

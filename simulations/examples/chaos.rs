@@ -1,4 +1,4 @@
-//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [scaling|data|traffic] [standby] [log]` runs the seeds FIRST..END, optionally
+//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [scaling|data|traffic|capacity] [standby] [log]` runs the seeds FIRST..END, optionally
 //! with an injected bug or a single workload, and prints the event log of each seed on request.
 //! Without arguments it runs ten seeds of all workloads, as `cargo test-core` does.
 
@@ -11,9 +11,10 @@ fn main() {
     let named = |bug: &&InjectedBug| words.iter().any(|word| *word == format!("{bug:?}"));
     let injected_bug = InjectedBug::ALL.iter().find(named).copied().unwrap_or_default();
     let keep_event_log = words.iter().any(|word| word == "log");
-    let workload = match words.iter().map(String::as_str).find(|word| matches!(*word, "scaling" | "data" | "traffic")) {
+    let workload = match words.iter().map(String::as_str).find(|word| matches!(*word, "scaling" | "data" | "traffic" | "capacity")) {
         Some("data") => SimulatedWorkload::Data,
         Some("traffic") => SimulatedWorkload::Traffic,
+        Some("capacity") => SimulatedWorkload::Capacity,
         Some(_) => SimulatedWorkload::Scaling,
         None => SimulatedWorkload::All,
     };

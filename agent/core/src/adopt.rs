@@ -33,10 +33,6 @@ impl AgentCore {
         for id in lost {
             self.process_lost(now, id);
         }
-        if self.replicas.values().any(|replica| replica.is_live() && replica.is_standby()) {
-            self.kept.agent_restarted(now);
-        }
-        self.keep_room_of_ended_with_volumes(now);
         self.touched.extend(self.replicas.keys());
     }
 
@@ -57,6 +53,7 @@ impl AgentCore {
         match record {
             Record::Fence(leadership) => self.leadership = self.leadership.max(leadership),
             Record::Boot(boot) => self.boot = boot,
+            Record::Bookings(bookings) => self.bookings = bookings,
             Record::Spec { digest, run } => {
                 self.specs.insert(digest, run);
             }

@@ -5,17 +5,19 @@
 //! so that a first request is served without a leader. They do not outlive the process, because an id that may have been used must
 //! never be used again.
 
+use bellows_types::Allowance;
 use bellows_types::app::DisconnectPolicy;
-use bellows_types::{Allowance, KeptRoom};
+use bellows_types::capacity::AppBooking;
 use std::collections::BTreeSet;
 
+use crate::borrowed_cpu::without_cpu;
 use crate::core::AgentCore;
 use crate::ids::{AppId, Fence, LastOrder, OrderSequence, ReplicaId, SessionId, SpecDigest};
 use crate::images::ImageState;
 use crate::input::RunSpec;
 use crate::replica::{AcceptedStart, ManagedReplica};
 use crate::report::Reason;
-use crate::units::Timestamp;
+use crate::units::{Resources, Timestamp};
 
 impl AgentCore {
     /// Replaces all earlier allowances, and pulls their images.
@@ -25,13 +27,13 @@ impl AgentCore {
         (fence, session, version): (Fence, SessionId, u64),
         specs: Vec<(SpecDigest, RunSpec)>,
         allowances: Vec<Allowance>,
-        kept: Vec<KeptRoom>,
+        bookings: Vec<AppBooking>,
     ) {
         let Some(live) = self.session.as_mut().filter(|live| (live.fence, live.id) == (fence, session)) else { return };
         live.allowances_version = version;
         self.acknowledge = true; // the leader reuses withdrawn reservations once it knows
         self.learn_specs(specs);
-        self.kept.replace_list(now, kept);
+        self.replace_bookings(bookings);
         let is_used = |id: &ReplicaId| self.replicas.contains_key(id) || self.remembered.iter().any(|r| r.id == *id);
         let unused = allowances.into_iter().filter(|allowance| !is_used(&allowance.id));
         self.demand.allowances = unused.map(|allowance| (allowance.id, allowance)).collect();
@@ -71,7 +73,9 @@ impl AgentCore {
         let text = format!("{held} requests were queued on this node without a replica to take them");
         let reason = Reason::new("allowance", text);
         let order = LastOrder { fence: replica.fence, session: SessionId(0), sequence: OrderSequence(0) };
+        let borrows_cpu = self.check_capacity(spec.resources, &self.reserved()).is_err();
         self.create_replica(now, AcceptedStart { replica, app, revision, digest, reason, order }, spec);
+        self.replicas.entry(replica).and_modify(|created| created.observed.borrows_cpu = borrows_cpu);
     }
 
     fn may_start(&self, now: Timestamp, allowance: &Allowance) -> bool {
@@ -81,7 +85,12 @@ impl AgentCore {
             _ => false,
         };
         let image_ready = self.images.get(&spec.image) == Some(&ImageState::Ready);
-        let needed = spec.resources + self.kept_for_others(now, allowance.app);
-        image_ready && !disconnected && self.check_capacity(needed, &self.reserved()).is_ok()
+        let reserved = self.reserved();
+        let may_borrow = self.may_borrow_without_leader(allowance.app);
+        let needed = if may_borrow { without_cpu(spec.resources) } else { spec.resources };
+        image_ready
+            && !disconnected
+            && self.check_capacity(needed, &reserved).is_ok()
+            && self.shortage_for(allowance.app, reserved.resources, needed) == Resources::default()
     }
 }

@@ -10,6 +10,7 @@ impl AgentCore {
     pub fn records(&self) -> Vec<Record> {
         let mut records = vec![Record::Fence(self.leadership), Record::Boot(self.boot.clone())];
         records.extend(self.specs.iter().map(|(digest, run)| Record::Spec { digest: *digest, run: run.clone() }));
+        records.extend((!self.bookings.is_empty()).then(|| Record::Bookings(self.bookings.clone())));
         for replica in self.replicas.values() {
             add_replica(replica, &mut records);
         }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bellows_types::capacity::AppBooking;
+
 use crate::config::AgentCoreConfig;
 use crate::demand::DemandState;
 use crate::effect::Effect;
@@ -9,7 +11,6 @@ use crate::ids::{Fence, Leadership, ReplicaId, SessionId, SpecDigest};
 use crate::images::ImageState;
 use crate::input::{Input, RunSpec, StartHeadroom};
 use crate::journal::Record;
-use crate::kept_room::RoomOfOthers;
 use crate::replica::ManagedReplica;
 use crate::report::{AgentReport, Lifecycle, NodeUsage, RejectedOrder, ReplicaReport};
 use crate::session::LeaderSession;
@@ -41,7 +42,8 @@ pub struct AgentCore {
     /// Orders to reject in the next report.
     pub(crate) rejected: Vec<RejectedOrder>,
     pub(crate) demand: DemandState,
-    pub(crate) kept: RoomOfOthers,
+    /// The leader's latest list.
+    pub(crate) bookings: Vec<AppBooking>,
     /// Standby replicas that are to be woken and lack room, oldest request first. Outdated entries do no harm.
     pub(crate) pending_wakes: Vec<ReplicaId>,
     /// Orders or allowances were taken in this step: a report is due even if nothing changed.
@@ -69,7 +71,7 @@ impl AgentCore {
             unreported: BTreeSet::new(),
             rejected: Vec::new(),
             demand: DemandState::default(),
-            kept: RoomOfOthers::default(),
+            bookings: Vec::new(),
             pending_wakes: Vec::new(),
             acknowledge: false,
             effects: Vec::new(),
@@ -186,8 +188,8 @@ impl AgentCore {
             }
             Input::Requests { replica, requests } => self.requests(now, replica, requests),
             Input::Demand { app, demand } => self.demand_changed(now, app, demand),
-            Input::Allowances { fence, session, version, specs, allowances, kept } => {
-                self.take_allowances(now, (fence, session, version), specs, allowances, kept);
+            Input::Allowances { fence, session, version, specs, allowances, bookings } => {
+                self.take_allowances(now, (fence, session, version), specs, allowances, bookings);
             }
             Input::Sampled { samples } => self.sampled(now, samples),
             Input::Freeze { replica, frozen, force, request } => self.freeze(replica, frozen, force, request),
@@ -199,6 +201,7 @@ impl AgentCore {
             Input::Heartbeat { load } => {
                 self.relieve_memory_pressure(now, &load);
                 self.mark_overcommitted();
+                self.end_borrowing_if_fitting();
                 self.session?;
                 self.unsubscribe_quiet_apps(now);
                 let headroom = self.headroom.as_ref().map(|headroom| (headroom.resource, headroom.replicas));

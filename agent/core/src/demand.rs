@@ -32,6 +32,9 @@ pub struct AppDemand {
     pub last_refusal: Option<(String, Millis)>,
     /// Counted since the ingress started. The leader uses the difference between two reports.
     pub metered: MeteredRequests,
+    /// See `Demand::callers`.
+    #[serde(default)]
+    pub callers: Vec<AppId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,6 +62,7 @@ pub(crate) struct LocalDemand {
     refused: RejectedRequests,
     oldest_held: Option<Timestamp>,
     metered: MeteredRequests,
+    callers: Vec<AppId>,
     /// Totals at the beginning of the session. The leader receives the difference.
     reported_from: Totals,
     changed_at: Timestamp,
@@ -84,6 +88,7 @@ impl LocalDemand {
             oldest_held: self.oldest_held.map_or(Millis(0), |since| now - since),
             refused,
             metered: self.metered,
+            callers: self.callers.clone(),
             last_refusal: (refused > 0).then(|| (self.refused.why.clone(), now - self.refused.at)),
         }
     }
@@ -118,6 +123,7 @@ impl AgentCore {
         (local.held, local.arrivals, local.oldest_held) = (demand.held, demand.arrivals, demand.oldest_held);
         (local.refused, local.forwarded) = (demand.refused, demand.forwarded);
         local.metered = demand.metered;
+        local.callers = demand.callers;
         if (local.held, local.forwarded, local.totals(), local.metered) != before
             || self.demand.subscribe.contains(&app)
         {

@@ -43,6 +43,8 @@ pub enum Effect {
         /// The latest ended replicas that were acknowledged. A new leader needs them to explain the ends.
         remembered: Vec<ReplicaReport>,
         allowances: Vec<Allowance>,
+        /// The latest list of any leader.
+        bookings: Vec<bellows_types::capacity::AppBooking>,
     },
     /// Ask the leader for the routes of apps that were requested at this node.
     Subscribe {
@@ -72,7 +74,8 @@ pub enum Effect {
     /// Start an attempt, which may use idle CPU beyond its limit until `LimitCpu`. Answered by `Launched` or `LaunchFailed`, later by `Exited`.
     Launch { replica: ReplicaId, attempt: u32, digest: SpecDigest },
     /// The replica has started: apply its own CPU limit.
-    LimitCpu { replica: ReplicaId, attempt: u32 },
+    /// With `is_borrowed`, it gets the lowest CPU weight instead of its declared one.
+    LimitCpu { replica: ReplicaId, attempt: u32, is_borrowed: bool },
     /// The attempt starts in the background: give it the lowest CPU weight, until `LimitCpu` or `Wake`. Until `Wake`, the kernel also
     /// kills it before serving replicas.
     LowerCpu { replica: ReplicaId, attempt: u32 },

@@ -92,7 +92,7 @@ pub enum Input {
         specs: Vec<(SpecDigest, RunSpec)>,
         allowances: Vec<Allowance>,
         /// Replaces the earlier list.
-        kept: Vec<bellows_types::KeptRoom>,
+        bookings: Vec<bellows_types::capacity::AppBooking>,
     },
     /// Usage counters were read: once per interval, and as the answer to `Effect::Sample`.
     Sampled { samples: Vec<ReplicaSample> },

@@ -25,6 +25,9 @@ pub enum Record {
         #[serde(rename = "run")]
         run: RunSpec,
     },
+    /// The leader's latest list.
+    #[serde(rename = "Bookings")]
+    Bookings(Vec<bellows_types::capacity::AppBooking>),
     /// A start order was accepted.
     #[serde(rename = "Ordered")]
     Ordered {
@@ -167,6 +170,8 @@ impl Record {
             Self::Stop { kill_uptime, .. } => kill_uptime.is_none(),
             // A request waits for a wake, and only a reboot loses a written record, which ends the replica.
             Self::Standby { .. } => false,
+            // After a reboot, nothing starts without a leader.
+            Self::Bookings(_) => false,
             Self::Attempt { .. } | Self::Ended { .. } | Self::Forgotten { .. } => false,
         }
     }

@@ -14,7 +14,7 @@
 //! | `background_start` | how long a start for the standby may take |
 //! | `overcommit`, `memory_pressure` | when a wake may use other reservations, and which standby replicas end when memory runs short |
 //! | `demand`, `allowances` | what the leader learns of requests, and which replicas start without it |
-//! | `kept_room` | which room wakes and allowances leave to other apps |
+//! | `bookings`, `borrowed_cpu` | which capacity wakes and allowances leave to other apps |
 //! | `adopt`, `compact` | the state after a restart, and the journal's shortest form |
 //! | [`volumes`] | what a call of the leader changes in the node's volume files |
 //! | [`log_retention`] | which files of the apps' logs are deleted |
@@ -37,6 +37,8 @@ mod adopt;
 mod allowances;
 pub mod audit;
 mod background_start;
+mod bookings;
+mod borrowed_cpu;
 mod commands;
 mod compact;
 pub mod config;
@@ -49,7 +51,6 @@ pub mod ids;
 mod images;
 pub mod input;
 pub mod journal;
-mod kept_room;
 pub mod log_retention;
 mod memory_pressure;
 pub mod names;

@@ -1,7 +1,9 @@
 //! What orders change. The absence of an order changes nothing.
 
+use bellows_types::reason::BORROWED_CPU;
 use bellows_types::{Order, OrderAction};
 
+use crate::borrowed_cpu::without_cpu;
 use crate::core::AgentCore;
 use crate::effect::Effect;
 use crate::ids::{Fence, LastOrder, ReplicaId, SessionId, SpecDigest};
@@ -15,7 +17,7 @@ use crate::units::{Millis, Resources, Timestamp};
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Reserved {
     /// Declared by their apps, or measured in standby.
-    resources: Resources,
+    pub(crate) resources: Resources,
     /// Replicas without a process yet, which measurements do not include.
     starting: u32,
 }
@@ -108,6 +110,9 @@ impl AgentCore {
             OrderAction::Wake(terms) => {
                 let before = self.live_replica(replica)?.claimed();
                 self.order_wake(now, id, replica, *terms)?;
+                if let Some(pending) = self.standby_mut(replica).and_then(|standby| standby.pending_wake.as_mut()) {
+                    pending.may_borrow_cpu |= reason.code == BORROWED_CPU;
+                }
                 reserved.resources += self.live_replica(replica)?.claimed() - before;
                 Ok(())
             }
@@ -146,8 +151,9 @@ impl AgentCore {
         }
         let unknown = || (RejectionCause::Failed, format!("this session has not carried the spec {digest}"));
         let spec = self.specs.get(&digest).cloned().ok_or_else(unknown)?;
-        let resources = reserved.resources - self.claims_that_yield_to(now, start.app);
-        self.check_capacity(spec.resources, &Reserved { resources, ..*reserved })?;
+        let resources = reserved.resources - self.claims_that_yield_to(start.app);
+        let needed = if start.reason.code == BORROWED_CPU { without_cpu(spec.resources) } else { spec.resources };
+        self.check_capacity(needed, &Reserved { resources, ..*reserved })?;
         reserved.resources += spec.resources;
         reserved.starting += 1;
         self.create_replica(now, start, spec);
@@ -158,7 +164,6 @@ impl AgentCore {
         let id = start.replica;
         // The leader may order the replica of an allowance, so that one wake does not start two.
         self.demand.allowances.remove(&id);
-        self.kept.replica_created(now, start.app);
         self.persist(start.clone().record());
         self.replicas.insert(id, ManagedReplica::new(now, start, spec));
         self.mark_changed(id);
@@ -170,7 +175,7 @@ impl AgentCore {
         }
         let reserved = reserved.resources;
         match self.config.capacity {
-            Some(capacity) if !(reserved + requested).fits(&capacity) => {
+            Some(capacity) if !requested.fits(&(capacity - reserved)) => {
                 let free = capacity - reserved;
                 let text = format!(
                     "it needs {} CPU and {} memory; this node has {} and {} free of {} and {}",

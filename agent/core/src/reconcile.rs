@@ -8,7 +8,6 @@ use crate::ids::ReplicaId;
 use crate::images::ImageState;
 use crate::input::SingleRun;
 use crate::journal::Record;
-use crate::kept_room::CUT_OFF;
 use crate::replica::{ManagedReplica, Phase, StopRequest};
 use crate::report::{ExitStatus, Reason, Termination};
 use crate::units::{Millis, Timestamp};
@@ -149,7 +148,7 @@ impl AgentCore {
     fn stop_disconnected(&mut self, now: Timestamp, id: ReplicaId, delay: Millis) {
         let Some(replica) = self.replicas.get(&id) else { return };
         let text = format!("no controller was reachable for {delay}, and the app's `when_cut_off` says to stop then");
-        let request = StopRequest::at_once(replica.spec.stop_grace, Reason::new(CUT_OFF, text));
+        let request = StopRequest::at_once(replica.spec.stop_grace, Reason::new("cut_off", text));
         self.begin_stop(now, id, replica.desired.last_order, request);
     }
 
@@ -183,7 +182,6 @@ impl AgentCore {
 
     /// Records that the replica ended for good. It stays in the inventory until a leader acknowledges it.
     pub(crate) fn end(&mut self, now: Timestamp, id: ReplicaId, exit: ExitStatus, reason: Reason) {
-        self.keep_room_of(now, id, &reason.code);
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let requested = replica.desired.stop.is_some();
         let ended = Termination { exit, reason, requested, at: now };

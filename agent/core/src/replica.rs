@@ -10,7 +10,7 @@ use crate::report::{Activity, ExitStatus, Lifecycle, Reason, ReplicaReport, Term
 use crate::standby::Standby;
 use crate::startup_cpu::StartupCpu;
 use crate::units::{Millis, Timestamp};
-use bellows_types::reason::ROOM;
+use bellows_types::reason::{BORROWED_CPU, ROOM};
 
 pub(crate) const SCRATCH_REMEDY: &str = "raise `resources.scratch`, set `resources.scratch_on: disk`, or add a volume";
 
@@ -91,6 +91,8 @@ pub(crate) struct ObservedState {
     pub(crate) listening: bool,
     pub(crate) probes: ProbeTracker,
     pub(crate) startup_cpu: StartupCpu,
+    /// It was started or woken although the CPU of its node was reserved, and that is still so.
+    pub(crate) borrows_cpu: bool,
     /// See `ReplicaReport::unanswered`. False for an attempt that was found running.
     pub(crate) unanswered: bool,
     /// The current attempt has been ready.
@@ -171,6 +173,7 @@ impl ManagedReplica {
             listening: false,
             probes: ProbeTracker::default(),
             startup_cpu: StartupCpu::EndedAt(now),
+            borrows_cpu: reason.code == BORROWED_CPU,
             unanswered: false,
             was_ready: false,
             frozen: false,

@@ -44,7 +44,6 @@ impl AgentCore {
         }
         self.session =
             Some(LeaderSession { fence, id: session, acknowledged: OrderSequence(0), allowances_version: 0 });
-        self.kept.session_began(now);
         self.disconnected_since = None;
         for replica in self.replicas.values_mut() {
             replica.desired.stop_if_idle = None;
@@ -54,7 +53,8 @@ impl AgentCore {
         self.acknowledge = false;
         let (inventory, remembered) = (self.inventory(now), self.remembered.iter().cloned().collect());
         let allowances = self.demand.allowances.values().cloned().collect();
-        self.effects.push(Effect::Hello { fence, session, inventory, remembered, allowances });
+        let bookings = self.bookings.clone();
+        self.effects.push(Effect::Hello { fence, session, inventory, remembered, allowances, bookings });
         self.drop_unused_specs();
         self.restart_demand_reports();
     }

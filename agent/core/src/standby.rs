@@ -104,6 +104,8 @@ pub(crate) struct PendingWake {
     /// When a request or an order last asked for it.
     pub(crate) asked_at: Timestamp,
     pub(crate) outlook: RoomOutlook,
+    /// The leader has ordered it for the first replica of an app, and has no CPU to free for it.
+    pub(crate) may_borrow_cpu: bool,
 }
 
 /// Where the room for a wake comes from.

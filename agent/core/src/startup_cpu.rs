@@ -53,7 +53,8 @@ impl AgentCore {
             self.timers.insert((deadline, id));
         } else {
             replica.observed.startup_cpu = StartupCpu::EndedAt(now);
-            self.effects.push(Effect::LimitCpu { replica: id, attempt: replica.observed.attempt });
+            let (attempt, is_borrowed) = (replica.observed.attempt, replica.observed.borrows_cpu);
+            self.effects.push(Effect::LimitCpu { replica: id, attempt, is_borrowed });
         }
     }
 

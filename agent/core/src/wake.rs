@@ -25,7 +25,7 @@ impl AgentCore {
         terms: StandbyTerms,
     ) -> Result<(), Rejection> {
         self.take_terms(now, order, id, terms)?;
-        if self.replicas.get(&id).is_some_and(ManagedReplica::wakes_at_once) {
+        if self.wakes_at_once(id) {
             self.wake(now, id);
         } else {
             self.ask_for_wake(now, id);
@@ -36,7 +36,7 @@ impl AgentCore {
 
     /// Wakes a replica that holds its full reservation at once. Another one waits in line for the room.
     pub(crate) fn ask_for_wake(&mut self, now: Timestamp, id: ReplicaId) {
-        if self.replicas.get(&id).is_some_and(ManagedReplica::wakes_at_once) {
+        if self.wakes_at_once(id) {
             return self.wake(now, id);
         }
         let Some(standby) = self.standby_mut(id) else { return };
@@ -44,12 +44,18 @@ impl AgentCore {
             (Stage::Awake { .. }, _) => {}
             (_, Some(pending)) => pending.asked_at = now,
             (_, pending) => {
-                *pending = Some(PendingWake { since: now, asked_at: now, outlook: RoomOutlook::Soon });
+                *pending =
+                    Some(PendingWake { since: now, asked_at: now, outlook: RoomOutlook::Soon, may_borrow_cpu: false });
                 self.pending_wakes.retain(|other| *other != id);
                 self.pending_wakes.push(id);
                 self.unreported.insert(id);
             }
         }
+    }
+
+    fn wakes_at_once(&self, id: ReplicaId) -> bool {
+        let stage = self.replicas.get(&id).and_then(ManagedReplica::stage);
+        matches!(stage, Some(Stage::Starting { .. } | Stage::SwappingOut)) && !self.is_pledged(id)
     }
 
     /// The caller has made sure that the node has room.
@@ -144,10 +150,6 @@ impl AgentCore {
 }
 
 impl ManagedReplica {
-    fn wakes_at_once(&self) -> bool {
-        matches!(self.stage(), Some(Stage::Starting { .. } | Stage::SwappingOut))
-    }
-
     pub(crate) fn woken_at(&self) -> Option<Timestamp> {
         if let Some(Stage::Awake { since, .. }) = self.stage() { Some(since) } else { None }
     }

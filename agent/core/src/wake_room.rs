@@ -1,12 +1,15 @@
-//! Room for wakes. A replica leaves standby only when its full reservation fits, so no wake can take the memory of a serving replica.
+//! Capacity for wakes. A replica leaves standby only when its full reservation fits, so no wake can take the memory of a
+//! serving replica.
 //!
-//! Room comes from the cheapest source that is enough: swap-outs that are under way, idle replicas that return to standby, and standby
-//! replicas that are ended. Replicas of apps without standby are the leader's to end.
+//! A waiting wake is a booking in the node's ledger, after those of the leader. Its sources are the cheapest that are
+//! enough. Replicas of apps without standby are the leader's to end.
 
 use std::cmp::Reverse;
 
+use bellows_types::capacity::{IN_USE_FOR, LATE_AFTER, Ledger, choose};
 use bellows_types::reason::ROOM;
 
+use crate::borrowed_cpu::without_cpu;
 use crate::core::AgentCore;
 use crate::ids::ReplicaId;
 use crate::replica::{ManagedReplica, Phase, StopRequest};
@@ -16,99 +19,77 @@ use crate::units::{Bytes, Millis, Resources, Timestamp};
 
 /// An awake replica returns to standby for another one when it has had no request for this long.
 const UNUSED_FOR: Millis = Millis(200);
-/// A wake waits this long for busy replicas to become idle. Then it ends standby replicas, or the leader looks elsewhere.
-const PATIENCE: Millis = Millis(1_000);
-/// It waits this long before it ends more than [`FEW`], because each costs a later request a start. Must be below [`EXPIRY`].
+/// Beside busy replicas that can return to standby, a wake waits this long before it ends more than [`FEW`] replicas.
+/// Each costs a later request a start. Must be below [`LATE_AFTER`], when a wake is given up.
 const LONG_PATIENCE: Millis = Millis(4_000);
 const FEW: usize = 3;
-/// A wake is given up this long after it was last asked for.
-const EXPIRY: Millis = Millis(5_000);
 /// How often a wake or a stop signal that waits for room looks again.
 const RETRY: Millis = Millis(50);
-/// A stop that takes longer is slow. A wake still waits for it, but the leader also looks elsewhere.
-const PROMPT_STOP: Millis = Millis(2_000);
 /// In each second. Page faults read from swap in small pieces.
 const SLOWEST_SWAP_IN: Bytes = Bytes(10 << 20);
 
+/// The lowest is taken first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
+    /// It is being swapped out or stopped anyway.
+    Leaving,
     /// A standby replica that has grown is swapped out again.
     Grown,
     /// An awake replica returns to standby.
-    Unused { uses_cpu: bool, since: Timestamp },
+    Unused { priority: i32, uses_cpu: bool, since: Timestamp },
     /// A replica that starts in the background is ended.
     Starting(Reverse<ReplicaId>),
+    /// It is slow to stop. A further standby replica would get its stop signal only afterwards.
+    LeavingSlowly,
     /// A replica that is swapped out is ended, the largest first.
     SwappedOut(Reverse<u64>),
 }
 
-/// What will be reserved on the node when the wakes that have a plan have begun.
-struct RoomPlan {
-    /// Once the swap-outs and the prompt stops have ended. It leaves out the wakes that wait for slow stops.
-    soon: Resources,
-    /// Once the slow stops have ended too.
-    after_stops: Resources,
-    has_slow_stops: bool,
-}
-
-impl RoomPlan {
-    fn add(&mut self, amount: Resources) {
-        self.soon += amount;
-        self.after_stops += amount;
-    }
-
-    fn remove(&mut self, amount: Resources) {
-        self.soon = self.soon - amount;
-        self.after_stops = self.after_stops - amount;
-    }
-}
+/// What a replica can give to a wake.
+type Offer = (Source, ReplicaId, Resources);
 
 impl AgentCore {
     /// Wakes the waiting replicas that fit, in their order, and frees room for the others.
     pub(crate) fn settle_wakes(&mut self, now: Timestamp) {
-        if self.pending_wakes.is_empty() {
-            return;
-        }
-        let mut reserved = self.sum(ManagedReplica::occupied);
-        let soon = self.sum(|replica| replica.planned_reservation(now));
-        let slow = self.sum(|one| if one.is_slow_to_stop(now) { one.occupied() } else { Resources::default() });
-        let mut plan = RoomPlan { soon, after_stops: soon - slow, has_slow_stops: slow != Resources::default() };
-        // A wake that waits for slow stops, or has no room, does not hold up the later ones.
-        let mut is_first = true;
+        let mut booked: Vec<(Resources, Vec<ReplicaId>)> = Vec::new();
         for id in std::mem::take(&mut self.pending_wakes) {
             let Some(needed) = self.still_needed(now, id) else { continue };
-            if self.kept.is_unknown(now) {
-                self.keep_waiting(now, id, RoomOutlook::Soon);
-                continue;
-            }
-            if is_first && self.has_room(reserved + self.kept_beside(now, id) - self.overcommit_for_wake(id), needed) {
-                reserved += needed;
-                plan.add(needed);
+            let Some(mut ledger) = self.ledger_for_wake(id) else {
                 self.wake(now, id);
                 continue;
+            };
+            for (size, sources) in &booked {
+                ledger.book(*size, sources);
             }
-            let outlook = self.find_room(now, id, needed, &mut plan);
-            is_first &= outlook != RoomOutlook::Soon;
-            self.keep_waiting(now, id, outlook);
+
+            let may_borrow_cpu = self.may_wake_on_borrowed_cpu(id);
+            let size = if may_borrow_cpu { without_cpu(needed) } else { needed };
+            let shortage = ledger.shortage(size);
+            if self.is_pledged(id) && self.replicas.get(&id).is_some_and(|one| one.stage() == Some(Stage::SwappingOut))
+            {
+                // It knows what it needs only when it has given up its capacity.
+                self.keep_waiting(now, id, RoomOutlook::Soon);
+            } else if shortage == Resources::default() {
+                self.replicas.entry(id).and_modify(|one| one.observed.borrows_cpu = ledger.shortage(needed).cpu.0 > 0);
+                self.wake(now, id);
+            } else {
+                let (outlook, sources) = self.free_room(now, id, shortage, &ledger);
+                booked.extend(sources.map(|sources| (size, sources)));
+                self.keep_waiting(now, id, outlook);
+            }
         }
     }
 
-    /// While replicas are slow to stop, further ones are ended only for what those will not free.
-    fn find_room(&mut self, now: Timestamp, id: ReplicaId, needed: Resources, plan: &mut RoomPlan) -> RoomOutlook {
-        let (kept, overcommit) = (self.kept_beside(now, id), self.overcommit_for_wake(id));
-        if let Some(freed) =
-            self.free_room(now, id, self.shortage(plan.soon + kept - overcommit, needed), !plan.has_slow_stops)
-        {
-            plan.add(needed);
-            plan.remove(freed);
-            return RoomOutlook::Soon;
-        }
-        let shortage = self.shortage(plan.after_stops + kept - overcommit, needed);
-        let freed = if plan.has_slow_stops { self.free_room(now, id, shortage, true) } else { None };
-        let Some(freed) = freed else { return RoomOutlook::Short(shortage) };
-        plan.after_stops += needed;
-        plan.remove(freed);
-        RoomOutlook::AfterStops
+    /// Returns `None` on a node without a limit.
+    fn ledger_for_wake(&self, id: ReplicaId) -> Option<Ledger> {
+        let capacity = self.config.capacity? + self.overcommit_for_wake(id);
+        Some(self.ledger_for(self.replicas.get(&id)?.app, capacity, self.sum(ManagedReplica::occupied)))
+    }
+
+    fn may_wake_on_borrowed_cpu(&self, id: ReplicaId) -> bool {
+        let Some(replica) = self.replicas.get(&id) else { return false };
+        let pending = replica.standby.as_ref().and_then(|standby| standby.pending_wake);
+        pending.is_some_and(|pending| pending.may_borrow_cpu) || self.may_borrow_without_leader(replica.app)
     }
 
     pub(crate) fn sum(&self, each: impl Fn(&ManagedReplica) -> Resources) -> Resources {
@@ -116,19 +97,6 @@ impl AgentCore {
             .values()
             .filter(|replica| replica.is_live())
             .fold(Resources::default(), |sum, replica| sum + each(replica))
-    }
-
-    fn has_room(&self, reserved: Resources, needed: Resources) -> bool {
-        self.shortage(reserved, needed) == Resources::default()
-    }
-
-    /// A resource of which nothing more is needed is not short, even if the node is beyond its capacity.
-    fn shortage(&self, reserved: Resources, needed: Resources) -> Resources {
-        let excess = self.config.capacity.map(|capacity| reserved + needed - capacity).unwrap_or_default();
-        Resources {
-            cpu: if needed.cpu.0 > 0 { excess.cpu } else { needed.cpu },
-            memory: if needed.memory.0 > 0 { excess.memory } else { needed.memory },
-        }
     }
 
     /// Returns what the wake adds to the replica's reservation. `None` ends the wait.
@@ -141,10 +109,10 @@ impl AgentCore {
         let standby = replica.standby.as_deref_mut()?;
         let pending = standby.pending_wake.as_mut()?;
         // Requests at other nodes cannot ask again while it waits, and replicas have been ended for it.
-        if is_requested || pending.outlook == RoomOutlook::AfterStops {
+        if is_requested || !matches!(pending.outlook, RoomOutlook::Short(_)) {
             pending.asked_at = now;
         }
-        if is_kept && now < pending.asked_at + EXPIRY {
+        if is_kept && now < pending.asked_at + LATE_AFTER {
             return Some(needed);
         }
         standby.pending_wake = None;
@@ -154,7 +122,8 @@ impl AgentCore {
 
     fn keep_waiting(&mut self, now: Timestamp, id: ReplicaId, outlook: RoomOutlook) {
         let Some(pending) = self.standby_mut(id).and_then(|standby| standby.pending_wake.as_mut()) else { return };
-        let is_patient = matches!(outlook, RoomOutlook::Short(_)) && now < pending.since + PATIENCE;
+        // Busy replicas get a moment to become idle, before the leader looks elsewhere.
+        let is_patient = matches!(outlook, RoomOutlook::Short(_)) && now < pending.since + IN_USE_FOR;
         let outlook = if is_patient { RoomOutlook::Soon } else { outlook };
         if std::mem::replace(&mut pending.outlook, outlook) != outlook {
             self.unreported.insert(id);
@@ -168,64 +137,68 @@ impl AgentCore {
         self.timers.insert((Timestamp((now.0 + 1).next_multiple_of(RETRY.0)), id));
     }
 
-    /// Begins to free what a wake lacks, and returns the amount. Changes nothing unless the wake will fit.
+    /// Begins to free what a wake lacks, and returns its sources. Changes nothing unless the wake will fit.
     fn free_room(
         &mut self,
         now: Timestamp,
         id: ReplicaId,
-        mut shortage: Resources,
-        may_end: bool,
-    ) -> Option<Resources> {
-        let (mut chosen, mut freed) = (Vec::new(), Resources::default());
-        let mut sources =
-            if shortage == Resources::default() { Vec::new() } else { self.sources(now, id, may_end) }.into_iter();
-        while shortage != Resources::default() {
-            let (source, donor, amount) = sources.find(|(.., amount)| shortage - *amount != shortage)?;
-            (shortage, freed) = (shortage - amount, freed + amount);
-            chosen.push((source, donor));
-        }
-        for (source, donor) in chosen {
+        shortage: Resources,
+        ledger: &Ledger,
+    ) -> (RoomOutlook, Option<Vec<ReplicaId>>) {
+        let offers = self.offers(now, id, ledger);
+        let Some(chosen) = choose(shortage, offers.iter(), |(.., amount)| *amount) else {
+            let leaving =
+                offers.iter().filter(|(source, ..)| matches!(source, Source::Leaving | Source::LeavingSlowly));
+            return (RoomOutlook::Short(leaving.fold(shortage, |rest, (.., amount)| rest - *amount)), None);
+        };
+        for (source, donor, _) in &chosen {
             match source {
+                Source::Leaving | Source::LeavingSlowly => {}
                 Source::Grown | Source::Unused { .. } => {
-                    self.swap_out(donor);
-                    self.standby_changed(donor);
+                    self.swap_out(*donor);
+                    self.standby_changed(*donor);
                 }
                 Source::Starting(_) | Source::SwappedOut(_) => {
-                    self.end_standby(
-                        now,
-                        donor,
-                        ROOM,
-                        &format!("it was in standby, and was evicted to free capacity for waking {id}"),
-                    );
+                    let text = format!("it was in standby, and was evicted to free capacity for waking {id}");
+                    self.end_standby(now, *donor, ROOM, &text);
                 }
             }
         }
-        Some(freed)
+        let is_slow = chosen.iter().any(|(source, ..)| *source == Source::LeavingSlowly);
+        let outlook = if is_slow { RoomOutlook::AfterStops } else { RoomOutlook::Soon };
+        (outlook, Some(chosen.iter().map(|(_, donor, _)| *donor).collect()))
     }
 
-    /// Returns what each other replica can give, the cheapest first. `may_end`: swapped-out replicas may be ended.
-    fn sources(&self, now: Timestamp, id: ReplicaId, may_end: bool) -> Vec<(Source, ReplicaId, Resources)> {
-        let is_free =
-            |other: &&ManagedReplica| other.is_live() && other.desired.stop.is_none() && !other.waits_for_room();
-        let others = || self.replicas.values().filter(is_free);
-        let most_to_end = match (may_end, others().any(ManagedReplica::may_yield)) {
-            (false, _) => 0,
-            (true, true) => self.most_to_end_beside_busy_replicas(now, id),
-            (true, false) => usize::MAX,
+    /// Returns what each other replica can give, the cheapest first.
+    fn offers(&self, now: Timestamp, id: ReplicaId, ledger: &Ledger) -> Vec<Offer> {
+        let own_priority = self.replicas.get(&id).map_or(0, ManagedReplica::priority);
+        let others = || self.replicas.values().filter(|other| other.is_live() && !other.waits_for_room());
+        let offer = |other: &ManagedReplica| {
+            let (source, amount) = match other.being_freed() == Resources::default() {
+                true if other.desired.stop.is_some() || self.is_pledged(other.id) => return None,
+                true => other.as_source(now)?,
+                false if other.is_slow_to_stop(now) => (Source::LeavingSlowly, ledger.unpledged(other.id)),
+                false => (Source::Leaving, ledger.unpledged(other.id)),
+            };
+            let outranks = matches!(source, Source::Unused { priority, .. } if priority > own_priority);
+            (!outranks).then_some((source, other.id, amount))
         };
-        let source = |other: &ManagedReplica| other.as_source(now).map(|(source, amount)| (source, other.id, amount));
-        let mut sources: Vec<_> = others().filter_map(source).collect();
-        sources.sort_by_key(|(source, donor, _)| (*source, *donor));
-        let cheaper = sources.partition_point(|(source, ..)| !matches!(source, Source::SwappedOut(_)));
-        sources.truncate(cheaper.saturating_add(most_to_end));
-        sources
+        let mut offers: Vec<Offer> = others().filter_map(offer).collect();
+        offers.sort_by_key(|(source, donor, _)| (*source, *donor));
+
+        let may_return = |other: &ManagedReplica| other.desired.stop.is_none() && other.may_yield();
+        if others().any(may_return) {
+            let cheaper = offers.partition_point(|(source, ..)| !matches!(source, Source::SwappedOut(_)));
+            offers.truncate(cheaper.saturating_add(self.most_to_end_beside_busy_replicas(now, id)));
+        }
+        offers
     }
 
     /// Returns how many swapped-out replicas a wake may end, although an awake one may soon return to standby and free more.
     fn most_to_end_beside_busy_replicas(&self, now: Timestamp, id: ReplicaId) -> usize {
         let pending = self.replicas.get(&id).and_then(|replica| replica.standby.as_ref()?.pending_wake);
         match pending.map(|pending| now - pending.since) {
-            Some(waited) if waited < PATIENCE => 0,
+            Some(waited) if waited < IN_USE_FOR => 0,
             Some(waited) if waited < LONG_PATIENCE => FEW,
             _ => usize::MAX,
         }
@@ -250,7 +223,8 @@ impl AgentCore {
         };
         let is_stopping =
             |other: &ManagedReplica| other.is_asleep() && matches!(other.observed.phase, Phase::Stopping { .. });
-        if self.has_room(self.sum(ManagedReplica::occupied), needed) || !self.replicas.values().any(is_stopping) {
+        let unreserved = self.config.capacity.map(|capacity| capacity - self.sum(ManagedReplica::occupied));
+        if unreserved.is_none_or(|unreserved| needed.fits(&unreserved)) || !self.replicas.values().any(is_stopping) {
             return self.send_stop_signal(now, id, grace);
         }
         self.retry_soon(now, id);
@@ -265,7 +239,8 @@ impl AgentCore {
         // It may have been killed because the node has run out of memory, so it must fit beside what the others really use.
         let measured = replica.standby.as_ref().and_then(|standby| standby.start_memory).unwrap_or_default();
         let needed = replica.spec.resources.max(Resources { memory: measured, ..Resources::default() });
-        if !self.has_room(self.sum(ManagedReplica::claimed_or_occupied) + self.kept_beside(now, id), needed) {
+        if self.shortage_for(replica.app, self.sum(ManagedReplica::claimed_or_occupied), needed) != Resources::default()
+        {
             let exit = replica.observed.last_exit.unwrap_or(ExitStatus::Unknown);
             let text = format!("it exited in standby ({exit}), and its node has no capacity to start it again");
             self.end(now, id, exit, Reason::new("crashed_in_standby", text));
@@ -281,17 +256,21 @@ impl AgentCore {
 }
 
 impl ManagedReplica {
-    /// The result of a swap-out is not known before its end. If it frees less than this assumes, more room is freed then.
-    fn planned_reservation(&self, now: Timestamp) -> Resources {
-        let ends_soon = self.is_standby() && self.desired.stop.is_some() && !self.is_slow_to_stop(now);
+    /// Returns what a swap-out or the stop of a standby replica is freeing. If a swap-out frees less than this assumes,
+    /// more is freed then.
+    pub(crate) fn being_freed(&self) -> Resources {
         match self.stage() {
-            _ if ends_soon => Resources::default(),
-            Some(Stage::SwappingOut) if self.desired.stop.is_none() => Resources::default(),
+            _ if self.is_standby() && self.desired.stop.is_some() => self.occupied(),
+            Some(Stage::SwappingOut) => self.occupied(),
             Some(Stage::SwappedOut(swapped)) if swapped.is_repeating => {
-                Resources { memory: swapped.settled.min(self.occupied().memory), ..self.occupied() }
+                Resources { memory: self.occupied().memory - swapped.settled, ..Resources::default() }
             }
-            _ => self.occupied(),
+            _ => Resources::default(),
         }
+    }
+
+    fn priority(&self) -> i32 {
+        self.standby.as_ref().map_or(0, |standby| standby.terms.priority)
     }
 
     /// Returns the time that it may need to read its memory from swap, if it saves that when it stops.
@@ -303,7 +282,7 @@ impl ManagedReplica {
 
     fn is_slow_to_stop(&self, now: Timestamp) -> bool {
         let since = self.standby.as_ref().and_then(|standby| standby.stopping_since);
-        self.is_live() && self.is_standby() && since.is_some_and(|since| since + PROMPT_STOP <= now)
+        self.is_live() && self.is_standby() && since.is_some_and(|since| since + LATE_AFTER <= now)
     }
 
     fn may_yield(&self) -> bool {
@@ -326,9 +305,12 @@ impl ManagedReplica {
             Stage::Awake { since, .. } if self.may_yield() && self.is_ready() && !self.observed.frozen => {
                 // The request that it was woken for may be waiting at another node.
                 let answered = activity.last_request().filter(|at| *at > since);
-                let is_unused = answered.map_or(since + PATIENCE, |at| at + UNUSED_FOR) <= now;
-                let source =
-                    Source::Unused { uses_cpu: activity.busy_reason().is_some(), since: answered.unwrap_or(since) };
+                let is_unused = answered.map_or(since + IN_USE_FOR, |at| at + UNUSED_FOR) <= now;
+                let source = Source::Unused {
+                    priority: self.priority(),
+                    uses_cpu: activity.busy_reason().is_some(),
+                    since: answered.unwrap_or(since),
+                };
                 (is_unused && activity.latest().incoming_connections == 0).then_some((source, reservation))
             }
             Stage::Awake { .. } | Stage::Crashed | Stage::SwappingOut => None,

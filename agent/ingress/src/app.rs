@@ -68,6 +68,13 @@ impl AppIngress {
         })
     }
 
+    /// Tells the leader which app calls this one, with the next report of its demand.
+    pub(crate) fn note_entry(&self, entry: &crate::callers::EntryPoint) {
+        if let Some(caller) = entry.caller() {
+            self.lock().balancer.note_caller(self.clock.now(), caller.app);
+        }
+    }
+
     /// Admits a new request. `bytes` is the memory that it occupies while it is held.
     pub(crate) fn arrive(self: &Arc<Self>, bytes: usize) -> Result<AdmissionResult, Unavailable> {
         let now = self.clock.now();

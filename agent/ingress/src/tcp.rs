@@ -73,6 +73,7 @@ pub(crate) async fn serve<C: TcpClient>(
         table.app(app.id).is_some_and(|app| app.names.all_ports && app.ports.iter().all(|one| one.port != port.number))
     };
     let mut pauses = (1..=CLOSED_PORT_RETRIES).map(|retry| CLOSED_PORT_PAUSE_STEP * retry);
+    app.note_entry(&entry);
     let mut admission = app.arrive(0);
     loop {
         let permit = match admission {

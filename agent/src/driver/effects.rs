@@ -28,8 +28,8 @@ impl Driver {
     pub(super) fn perform(&mut self, effect: Effect) {
         match effect {
             Effect::Persist(_) => {} // written already
-            Effect::Hello { fence, session, inventory, remembered, allowances } => {
-                self.send_hello(fence, session, (inventory, remembered), &allowances);
+            Effect::Hello { fence, session, inventory, remembered, allowances, bookings } => {
+                self.send_hello(fence, session, (inventory, remembered), &allowances, bookings);
             }
             Effect::Subscribe { fence, session, apps, dropped } => {
                 dropped.iter().for_each(|app| self.data_plane.forget_remote_replicas(*app));
@@ -47,9 +47,9 @@ impl Driver {
             Effect::PublishEndpoint(endpoint) => self.publish_endpoint(endpoint),
             Effect::Pull { image } => self.pull(image),
             Effect::Launch { replica, attempt, digest } => self.launch(replica, attempt, &digest),
-            Effect::LimitCpu { replica, attempt } => {
+            Effect::LimitCpu { replica, attempt, is_borrowed } => {
                 if let Some(spec) = self.spec_of(replica) {
-                    self.queue.push(Job::LimitCpu { replica, attempt, spec });
+                    self.queue.push(Job::LimitCpu { replica, attempt, spec, is_borrowed });
                 }
             }
             Effect::LowerCpu { replica, attempt } => self.lower_cpu(replica, attempt),
@@ -192,6 +192,7 @@ impl Driver {
         session: SessionId,
         (inventory, remembered): (Vec<ReplicaReport>, Vec<ReplicaReport>),
         allowances: &[Allowance],
+        bookings: Vec<bellows_types::capacity::AppBooking>,
     ) {
         self.leadership.send_replace(self.core.leadership());
         let specs = self.specs_of_other_incarnations(fence, &inventory);
@@ -216,6 +217,7 @@ impl Driver {
             volumes: Some(self.volumes.take_report()),
             specs,
             allowances: allowances.iter().map(Into::into).collect(),
+            kept: bookings.into_iter().map(Into::into).collect(),
         };
         self.send(fence, session, from_agent::Body::Hello(hello));
     }

@@ -28,14 +28,14 @@ impl Driver {
     }
 
     pub(super) fn take_allowances(&mut self, push: AllowancePush) -> Input {
-        let AllowancePush { fence, session, version, specs, allowances, kept } = push;
+        let AllowancePush { fence, session, version, specs, allowances, bookings } = push;
         let specs = self.store_specs(specs);
         // These replicas must be able to start without a leader.
         allowances
             .iter()
             .filter_map(|allowance| self.specs.find(&allowance.digest))
             .for_each(|spec| self.mounts.secrets.watch(spec));
-        Input::Allowances { fence, session, version, specs, allowances, kept }
+        Input::Allowances { fence, session, version, specs, allowances, bookings }
     }
 
     /// Tells the ingress and the mounts when a container starts or ends.

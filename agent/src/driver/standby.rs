@@ -12,11 +12,9 @@ use super::Driver;
 use crate::containers::{ContainerRuntime, container_id};
 use crate::event::CommandGuard;
 use crate::failure_signal::propagate_panic;
-use crate::launch::{container_limits, startup_limits};
+use crate::launch::{LOWEST_CPU_WEIGHT, container_limits, startup_limits};
 use crate::swap_outs::SwapOutOrder;
 use crate::worker::log_failure;
-
-const LOWEST_CPU_WEIGHT: u64 = 1;
 
 impl Driver {
     /// Performs the wakes of a step and returns its other effects. A request waits for a wake, so it precedes the journal and the ingress.

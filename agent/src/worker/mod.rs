@@ -22,7 +22,7 @@ use crate::exit_watcher::ExitWatcher;
 use crate::failure_signal::FailureSignal;
 use crate::images::Images;
 use crate::job_queue::{Job, JobQueue};
-use crate::launch::{container_limits, container_spec, startup_limits};
+use crate::launch::{LOWEST_CPU_WEIGHT, container_limits, container_spec, startup_limits};
 use crate::log_attempts::LogAttempts;
 use crate::mounts::ReplicaMounts;
 use crate::node_limits;
@@ -72,9 +72,13 @@ impl Worker {
     fn perform(&self, job: Job) {
         match job {
             Job::Launch { replica, attempt, spec } => self.launch(replica, attempt, &spec),
-            Job::LimitCpu { replica, attempt, spec } => {
+            Job::LimitCpu { replica, attempt, spec, is_borrowed } => {
                 let id = container_id(replica, attempt);
-                log_failure("limit the CPU of", &id, self.containers.set_limits(&id, &container_limits(&spec)));
+                let mut limits = container_limits(&spec);
+                if is_borrowed {
+                    limits.cpu_weight = LOWEST_CPU_WEIGHT;
+                }
+                log_failure("limit the CPU of", &id, self.containers.set_limits(&id, &limits));
             }
             Job::WatchBusyMark { replica, attempt } => self.watch_busy_mark(replica, attempt),
             Job::BusyMarkReleased { replica, attempt } => self.send_input(Input::BusyMarkReleased { replica, attempt }),

@@ -91,7 +91,7 @@ pub enum Effect {
         version: u64,
         allowances: Vec<Allowance>,
         /// Room that they and wakes must leave to other apps.
-        kept: Vec<bellows_types::KeptRoom>,
+        bookings: Vec<bellows_types::capacity::AppBooking>,
     },
     /// Send proofs that a node was given these apps. They replace the earlier ones. Orders and allowances carry further proofs.
     Assignments {

@@ -130,6 +130,9 @@ pub struct NodeFacts {
     /// The apps for which its agent has shown a valid proof from an earlier leader. `None`: it is too old to keep proofs.
     #[serde(default)]
     pub proven_apps: Option<Vec<AppId>>,
+    /// What an earlier session has booked on it. `plan::bookings` takes them out.
+    #[serde(default)]
+    pub bookings: Vec<bellows_types::capacity::AppBooking>,
     /// Changes at every boot of the server.
     pub boot: String,
     /// What the agent's cgroup subtree may use.
@@ -180,6 +183,9 @@ pub struct TrafficReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppTraffic {
     pub app: AppId,
+    /// The apps whose replicas have called it in the second before its latest request.
+    #[serde(default)]
+    pub callers: Vec<AppId>,
     /// Requests of this ingress's own clients that are in replicas now, on any node. `None` from an agent that does not count them.
     #[serde(default)]
     pub forwarded: Option<u32>,

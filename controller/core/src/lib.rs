@@ -8,6 +8,7 @@
 //! | `state` | what the leader knows of nodes and replicas |
 //! | `context`, `rules`, `limits` | what a decision reads and writes |
 //! | `ownership`, `volumes`, `orphans` | whom a replica belongs to, which files it may use, what the declared state lacks |
+//! | `capacity` | the rank of each replica, and the ledger of each node |
 //! | `placement` | which node takes a replica |
 //! | `autoscale`, `plan`, `routing` | how many replicas, which ones end, what ingresses know |
 //! | `certificates` | which certificates the nodes serve, and when one is ordered |
@@ -19,6 +20,7 @@
 
 pub mod admission;
 pub mod autoscale;
+pub mod capacity;
 mod certificates;
 pub mod context;
 pub mod effect;

@@ -315,6 +315,7 @@ fn removed_volumes(model: &Model, change: &Change) -> Vec<(String, VolumeRecord)
 fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
     match input {
         Input::Tick => {
+            autoscale::callers::update(ctx);
             autoscale::evaluate::mark_all(ctx);
             autoscale::readers::assign(ctx);
             autoscale::evaluate::record_counts(ctx);
@@ -391,4 +392,6 @@ fn decide(ctx: &mut LeaderContext<'_>, restored: bool) {
     orders::send(ctx);
     routing::send_changes(ctx);
     allowances::send(ctx);
+    // An agent keeps the capacity of an ended replica until the acknowledgement, so the orders and bookings come first.
+    ctx.effects.sort_by_key(|effect| matches!(effect, Effect::Acknowledge { .. }));
 }

@@ -47,6 +47,7 @@ impl TryFrom<proto::Hello> for AgentHello {
                 .transpose()
                 .map_err(|error: InvalidField| error.within("volumes"))?,
             specs: convert_each("specs", hello.specs, spec_from_wire)?,
+            bookings: convert_all("kept", hello.kept)?,
             allowances: convert_all("allowances", hello.allowances)?,
             ports: ports_from_wire(hello.ports)?,
         };

@@ -126,6 +126,7 @@ pub(crate) fn traffic_report_from_wire(message: proto::Traffic) -> Result<Traffi
 
 fn app_traffic_from_wire(app: proto::AppTraffic) -> AppTraffic {
     AppTraffic {
+        callers: app.callers.into_iter().map(AppId).collect(),
         forwarded: app.forwarded,
         app: AppId(app.app),
         held: app.held,

@@ -35,8 +35,10 @@ impl Driver {
             Effect::Entrances { node, session, fence, changes } => {
                 self.send_with(node, session, move || Body::Entrances(entrances_to_wire(session, fence, &changes)));
             }
-            Effect::Allowances { node, session, fence, version, allowances, kept } => {
-                let message = self.sessions.allowances((session, fence, version), &allowances, kept, self.core.model());
+            Effect::Allowances { node, session, fence, version, allowances, bookings } => {
+                self.flush_orders(node, session);
+                let message =
+                    self.sessions.allowances((session, fence, version), &allowances, bookings, self.core.model());
                 self.send(node, session, Body::Allowances(message));
             }
             Effect::Routes { node: _, session, fence, updates } => self.sessions.add_routes(session, fence, updates),
@@ -158,7 +160,20 @@ impl Driver {
         self.send(node, session, Body::ReadMetrics(message));
     }
 
+    /// An agent frees capacity for wakes when a booking ends, or the end of a replica is acknowledged. The start for
+    /// which it has kept that capacity must arrive first.
+    fn flush_orders(&mut self, node: NodeId, session: SessionId) {
+        match self.sessions.flush_orders(session, self.core.model()) {
+            Ok(sent) => self.metrics.orders_sent.inc_by(sent),
+            Err(_) => {
+                self.close_slow_session(node, session);
+                self.inputs.push_back(Input::Disconnected { node, session });
+            }
+        }
+    }
+
     fn acknowledge(&mut self, node: NodeId, session: SessionId, ended: &[ReplicaId]) {
+        self.flush_orders(node, session);
         let ended = ended.iter().map(|id| (*id).into()).collect();
         self.send(node, session, Body::Acknowledge(proto::Acknowledge { ended }));
     }

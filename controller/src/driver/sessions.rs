@@ -98,7 +98,7 @@ impl Sessions {
         &mut self,
         (id, fence, version): (SessionId, Fence, u64),
         allowances: &[Allowance],
-        kept: Vec<bellows_types::KeptRoom>,
+        bookings: Vec<bellows_types::capacity::AppBooking>,
         model: &Model,
     ) -> proto::Allowances {
         let key = |allowance: &Allowance| (allowance.app, allowance.revision, allowance.digest);
@@ -111,7 +111,7 @@ impl Sessions {
             version,
             specs: specs.unwrap_or_default(),
             allowances: allowances.iter().map(Into::into).collect(),
-            kept: kept.into_iter().map(Into::into).collect(),
+            kept: bookings.into_iter().map(Into::into).collect(),
         }
     }
 
@@ -126,6 +126,13 @@ impl Sessions {
             }
         }
         (sent, slow)
+    }
+
+    /// Sends the collected orders of one session now, so that the next message does not overtake them.
+    pub(super) fn flush_orders(&mut self, id: SessionId, model: &Model) -> Result<u64, OutboxFull> {
+        let Some(session) = self.open.get_mut(&id).filter(|session| !session.orders.is_empty()) else { return Ok(0) };
+        let sent = session.orders.len() as u64;
+        session.flush(id, model, &self.identity.authority).map(|()| sent)
     }
 
     /// Ends a session with a reason. The collected orders are sent first.

@@ -19,6 +19,8 @@ pub const MOUNTS: &str = "mounts";
 pub const METRICS: &str = "metrics";
 /// `Route.no_wake`.
 pub const NO_WAKE: &str = "no-wake";
+/// `StandbyTerms.priority`, and orders with the reason `borrowed_cpu`.
+pub const RANKS: &str = "ranks";
 /// `priority`, `disruption_budget` and `Rebalance`.
 pub const REBALANCING: &str = "rebalancing";
 /// `ListPools` and `ResumePools`.
@@ -77,7 +79,8 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 26] = [
+const SINCE_NAMES: [&str; 27] = [
+    RANKS,
     APP_LOGS,
     REPLICA_PORTS,
     ACCOUNTS,

@@ -6,11 +6,11 @@ mod address_range;
 pub mod allowance;
 pub mod app;
 pub mod capability;
+pub mod capacity;
 mod error_chain;
 pub mod feature_level;
 pub mod ids;
 pub mod image_name;
-pub mod kept_room;
 #[cfg(feature = "wire")]
 pub mod log_pattern;
 pub mod metric_reading;
@@ -36,7 +36,6 @@ pub use ids::{
     SessionId, SpecDigest, VolumeGeneration, VolumeId,
 };
 pub use image_name::is_same_image;
-pub use kept_room::KeptRoom;
 pub use order::{Order, OrderAction, RejectedOrder, RejectionCause};
 pub use reason::Reason;
 pub use report::{Activity, AgentReport, ExitStatus, Lifecycle, NodeUsage, ReplicaReport, Termination};

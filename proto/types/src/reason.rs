@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 pub const TRIAL: &str = "trial";
 /// Code of a replica that is ended because another one needs its room.
 pub const ROOM: &str = "room";
+/// Code of a start or a wake that may take the CPU reservations of its node beyond its capacity.
+pub const BORROWED_CPU: &str = "borrowed_cpu";
 /// Code of a replica that is ended because its app wants fewer.
 pub const SCALE_DOWN: &str = "scale_down";
 /// Code of a run's replica whose process has ended without a stop signal.

@@ -60,6 +60,10 @@ impl Simulation {
                 };
                 AccessChange::SetQuota { tenant: "default".to_owned(), set, remove: QuotaLimits::default() }
             }
+            SimulatedWorkload::Capacity if super::traffic::has_quota(self.seed) => {
+                let tenant = super::traffic::QUOTA_TENANT.to_owned();
+                AccessChange::SetQuota { tenant, set: super::traffic::quota(), remove: QuotaLimits::default() }
+            }
             // Their invariants expect that apps get the replicas which they need.
             _ => return,
         };

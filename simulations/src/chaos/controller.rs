@@ -91,6 +91,9 @@ impl Simulation {
         let leadership_id = self.controllers[index].life * CONTROLLERS as u64 + index as u64 + 1;
         let restored = self.controllers[index].restored;
         let mut config = core::Config { seed: self.seed, leadership_id, restored, ..core::Config::default() };
+        if self.has_capacity_workload() {
+            config.pools = super::traffic::draw_pools(self.seed);
+        }
         // A back-off of minutes would only prolong the time to settle.
         config.limits.crash_backoff = bellows_types::units::Millis(1_000);
         config.limits.max_crash_backoff = bellows_types::units::Millis(8_000);
@@ -375,15 +378,15 @@ impl Simulation {
             Effect::Routes { node, session, updates, .. } => {
                 self.send_to_agent(index, node, session, ToAgent::Routes(updates));
             }
-            Effect::Allowances { node, session, fence, version, allowances, kept } => {
+            Effect::Allowances { node, session, fence, version, allowances, bookings } => {
                 let Some(stream) = self.find_stream(index, node, session) else { return };
                 let specs = self.new_specs(index, stream, allowances.iter().map(|one| (one.app, one.digest)));
                 self.note_allowances(index, &allowances);
-                self.send_down(stream, ToAgent::Allowances { fence, session, version, specs, allowances, kept });
+                self.check_victims(&bookings);
+                self.send_down(stream, ToAgent::Allowances { fence, session, version, specs, allowances, bookings });
             }
             Effect::CloseSession { node, session, .. } => self.close_session(index, node, session),
-            // Apps have metrics only in the simulation `elastic`.
-            Effect::ReadMetrics { .. } => {}
+            Effect::ReadMetrics { node, session, apps, stopped } => self.assign_metrics(index, (node, session), apps, &stopped),
             // Simulated agents report no images, so the leader sends them no list.
             Effect::KeepImages { .. } => {}
             // Simulated clients use no TLS.

@@ -52,7 +52,12 @@ impl Simulation {
             }
             _ => self.crash_replica(),
         }
-        let pause = self.fault_injector.random.between(200, 3_000);
+        let mut pause = self.fault_injector.random.between(200, 3_000);
+        if self.has_traffic() {
+            self.note_injected_fault();
+            // Most rules of capacity are judged between faults.
+            pause *= if self.fault_injector.random.permille(500) { 1 } else { 20 };
+        }
         self.schedule_in(pause, SimulationEvent::InjectFault);
     }
 

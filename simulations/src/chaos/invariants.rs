@@ -14,14 +14,14 @@ use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, Repli
 use bellows_types::app::{AppSpec, DisconnectPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const INVARIANTS: [(u32, &str); 63] = [
+pub const INVARIANTS: [(u32, &str); 67] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
     (4, "members agree on every index of the log"),
     (5, "an acknowledged change is not lost"),
     (6, "a replica is stopped only by an order with its id, in standby, or when disconnected as its app declares"),
-    (7, "the declared resources of a node's processes, less what is swapped out, fit into its capacity"),
+    (7, "the declared resources of a node's processes, less what is swapped out and borrowed CPU, fit into its capacity"),
     (8, "a replica id is used once, under its leader's fence"),
     (9, "a replica has one process at a time, and none after its stop or end"),
     (10, "an app has no more replicas on a node than max_per_node"),
@@ -44,7 +44,7 @@ pub const INVARIANTS: [(u32, &str); 63] = [
     (27, "every operation ends"),
     (28, "no id is used twice, also after a restored backup"),
     (29, "a revision that has not passed its trial gets no requests"),
-    (30, "no request is refused for lack of room that is free, or held by idle replicas above min and spare"),
+    (30, "if some node has capacity that a first replica may take, it is booked within 5 s"),
     (31, "unless hold.time is set, requests are held for the measured start"),
     (32, "one request starts one replica"),
     (33, "starts and stalled databases do not multiply replicas"),
@@ -78,6 +78,10 @@ pub const INVARIANTS: [(u32, &str); 63] = [
     (61, "among the nodes that the leader reaches, neither runs of one job nor recreated revisions overlap"),
     (62, "a run is recorded as succeeded only if its program has completed"),
     (63, "after the faults a cluster with accounts has stored the ports of each node, for the next leader"),
+    (64, "a wake or an allowance leaves the booked memory, and no byte is pledged twice"),
+    (65, "no app loses a base replica to an equal, or a required one to a lower priority"),
+    (66, "a booking starts once its sources have ended"),
+    (67, "under constant demand, evictions cease"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -309,6 +313,9 @@ impl Simulation {
             });
             self.check_order(number, node, fence, order);
             self.check_retirement(order);
+            if order.reason.code == bellows_types::reason::BORROWED_CPU {
+                self.note_borrower(node, order.replica);
+            }
         }
     }
 
@@ -383,8 +390,9 @@ impl Simulation {
         let others = seen.replicas.values().map(|slot| cluster.replicas.at(*slot));
         let declared = self.controllers[number].core.model().apps.get(&victim.app);
         let rank = |one| retirement_rank(one, declared.is_some_and(|app| app.serving().spec.spread.is_some()));
-        let is_for_room = order.reason.code == "room";
-        let better = others.filter(|other| in_rotation(other) && !is_for_room).find(|other| rank(other) < rank(victim));
+        // An eviction frees capacity on one node.
+        let would_help = |other: &Replica| order.reason.code != "room" || other.node == victim.node;
+        let better = others.filter(|other| in_rotation(other) && would_help(other)).find(|other| rank(other) < rank(victim));
         let better = better.map(|other| format!("{} ({:?})", other.id, other.observed));
         let (id, seen, reason) = (victim.id, victim.observed.clone(), order.reason.text.clone());
         self.invariants
@@ -431,6 +439,9 @@ impl Simulation {
             }
             agent::Record::Ended { replica, .. } => {
                 self.invariants.ended.insert((server, *replica));
+            }
+            agent::Record::Ordered { replica, app, reason, .. } if reason.code == "allowance" && self.invariants.delivery.is_none() => {
+                self.note_own_start(server, *replica, *app);
             }
             agent::Record::Ordered { .. } | agent::Record::Parked { .. } => {}
             _ => return,
@@ -483,7 +494,7 @@ impl Simulation {
     /// Checks a server after a process was added.
     pub(crate) fn check_runtime(&mut self, server: ServerIndex, attempt: Attempt) {
         let known = &self.servers[server];
-        let (declared, capacity) = (known.runtime.reserved(), known.capacity);
+        let (declared, capacity) = (known.runtime.reserved_without_borrowed_cpu(), known.capacity);
         self.invariants
             .require(declared.fits(&capacity), 7, || format!("server {server} has {capacity:?} and runs {declared:?}"));
         let Some(app) = known.runtime.processes.get(&attempt).map(|process| process.app) else { return };

@@ -103,11 +103,13 @@ pub enum SimulatedWorkload {
     Data,
     /// Apps of many kinds serve requests and jobs, and scale with them.
     Traffic,
+    /// Apps with priorities, metrics, volumes and calls compete for a small cluster, under all faults.
+    Capacity,
     /// Jobs and migrations run, and releases wait for them.
     Jobs,
     /// Each seed runs `Scaling`, then `Data`.
     Both,
-    /// Each seed runs all four.
+    /// Each seed runs all five.
     All,
 }
 
@@ -139,10 +141,20 @@ pub enum InjectedBug {
     HideStandbyRoutes,
     /// Agents do not learn how much memory their node uses.
     HideMemoryUse,
+    /// Agents do not learn what the leader has booked.
+    HideBookings,
+    /// The leader takes every app for one of priority 0.
+    HidePriorities,
+    /// Agents do not notice that an evicted replica has exited.
+    HideEvictedExit,
+    /// Agents report the busy mark for every replica.
+    ClaimBusyMarks,
+    /// Ingresses report no demand for ten seconds in every forty.
+    InterruptDemand,
 }
 
 impl InjectedBug {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 16] = [
         Self::SkipFenceCheck,
         Self::StopOnAbsence,
         Self::LosePersistedFence,
@@ -154,6 +166,11 @@ impl InjectedBug {
         Self::SkipWake,
         Self::HideStandbyRoutes,
         Self::HideMemoryUse,
+        Self::HideBookings,
+        Self::HidePriorities,
+        Self::HideEvictedExit,
+        Self::ClaimBusyMarks,
+        Self::InterruptDemand,
     ];
 }
 
@@ -183,7 +200,8 @@ pub fn run_seed(seed: u64, options: &ChaosOptions) -> SeedReport {
         SimulatedWorkload::Both => run(SimulatedWorkload::Scaling).followed_by(run(SimulatedWorkload::Data)),
         SimulatedWorkload::All => run(SimulatedWorkload::Both)
             .followed_by(run(SimulatedWorkload::Traffic))
-            .followed_by(run(SimulatedWorkload::Jobs)),
+            .followed_by(run(SimulatedWorkload::Jobs))
+            .followed_by(run(SimulatedWorkload::Capacity)),
         _ => simulation::Simulation::new(seed, options).run(),
     }
 }

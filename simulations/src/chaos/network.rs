@@ -69,7 +69,7 @@ pub(crate) enum ToAgent {
         version: u64,
         specs: Vec<(agent::SpecDigest, agent::RunSpec)>,
         allowances: Vec<agent::Allowance>,
-        kept: Vec<bellows_types::KeptRoom>,
+        bookings: Vec<bellows_types::capacity::AppBooking>,
     },
     Acknowledged {
         session: agent::SessionId,
@@ -121,12 +121,14 @@ pub(crate) struct SimulatedNetwork {
     pub(crate) losses_until: u64,
     pub(crate) duplicates_until: u64,
     pub(crate) calm: bool,
+    /// Messages are late, lost or duplicated only until the three times above.
+    pub(crate) has_only_storms: bool,
 }
 
 impl SimulatedNetwork {
     pub(crate) fn new(seed: u64) -> Self {
         let random = RandomStream::new(seed, "network");
-        Self { random, partitions: Vec::new(), delays_until: 0, losses_until: 0, duplicates_until: 0, calm: false }
+        Self { random, partitions: Vec::new(), delays_until: 0, losses_until: 0, duplicates_until: 0, calm: false, has_only_storms: false }
     }
 
     pub(crate) fn blocked(&self, from: usize, to: usize) -> bool {
@@ -139,7 +141,7 @@ impl SimulatedNetwork {
 
     fn draw_fault(&mut self, quiet: u64, storm: u64, storms: bool) -> bool {
         let share = if storms { storm } else { quiet };
-        !self.calm && self.random.permille(share)
+        !self.calm && (storms || !self.has_only_storms) && self.random.permille(share)
     }
 }
 

@@ -86,7 +86,7 @@ impl ChaosReport {
             nodes: match options.workload {
                 SimulatedWorkload::Data => SERVERS,
                 SimulatedWorkload::Jobs => super::jobs::JOB_SERVERS,
-                SimulatedWorkload::Traffic => MAX_SERVERS,
+                SimulatedWorkload::Traffic | SimulatedWorkload::Capacity => MAX_SERVERS,
                 _ => options.nodes,
             },
             events: reports.iter().map(|report| report.events).sum(),

@@ -1,12 +1,13 @@
 //! The container runtime and kernel of a simulated server: which processes really exist.
 
+use super::InjectedBug;
 use super::event::{Attempt, LaunchOutcome, RuntimeEvent, ServerIndex, SimulationEvent};
 use super::release::ReleaseStep;
 use super::simulation::Simulation;
 use super::standby::{ProcessStandby, SLOW_STOP_MS};
 use crate::random::RandomStream;
 use bellows_agent_core as agent;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProcessStage {
@@ -37,6 +38,8 @@ pub(crate) struct SimulatedRuntime {
     pub(crate) processes: BTreeMap<Attempt, SimulatedProcess>,
     /// Exits that the agent has not acknowledged yet.
     ended: BTreeMap<Attempt, agent::ExitStatus>,
+    /// The first replicas that were started or woken with the right to borrow CPU.
+    pub(crate) borrowers: BTreeSet<agent::ReplicaId>,
     pub(crate) slow_until: u64,
     pub(crate) failing_until: u64,
 }
@@ -78,6 +81,12 @@ impl SimulatedRuntime {
         self.processes.values().fold(agent::Resources::default(), |sum, process| sum + process.reservation())
     }
 
+    pub(crate) fn reserved_without_borrowed_cpu(&self) -> agent::Resources {
+        let borrowers = self.processes.iter().filter(|((replica, _), _)| self.borrowers.contains(replica));
+        let cpu = borrowers.fold(self.reserved().cpu, |rest, (_, process)| rest - process.reservation().cpu);
+        agent::Resources { cpu, ..self.reserved() }
+    }
+
     pub(crate) fn running(&self) -> Vec<Attempt> {
         let running = self.processes.iter().filter(|(_, process)| process.stage == ProcessStage::Running);
         running.map(|(attempt, _)| *attempt).collect()
@@ -105,7 +114,7 @@ impl Simulation {
             }
             agent::Effect::Check { replica, attempt, probe } => self.run_check(index, (replica, attempt), probe),
             agent::Effect::WatchBusyMark { replica, attempt } => self.watch_busy_mark(index, (replica, attempt)),
-            agent::Effect::LimitCpu { replica, attempt } => self.check_cpu_limit((replica, attempt)),
+            agent::Effect::LimitCpu { replica, attempt, .. } => self.check_cpu_limit((replica, attempt)),
             agent::Effect::LowerCpu { replica, attempt } => self.lower_cpu(index, (replica, attempt)),
             agent::Effect::WarmUp { replica, attempt, .. } => self.warm_up(index, (replica, attempt)),
             agent::Effect::SwapOut { replica, attempt, run, mode, .. } => {
@@ -220,7 +229,9 @@ impl Simulation {
             return;
         }
         let Some(process) = self.servers[index].runtime.processes.get(&attempt) else { return };
+        let stop_ms = self.stop_time(attempt);
         let delay = match (self.standby.is_crowded, process.standby.swapped.is_some()) {
+            _ if stop_ms > 0 => stop_ms,
             (true, true) => self.standby.random.between(2, SLOW_STOP_MS),
             (false, _) if process.ignores_stop => return self.counts.count("stop signals ignored"),
             _ => self.runtime_random.between(2, 80),
@@ -305,7 +316,11 @@ impl Simulation {
         let Some(process) = runtime.processes.remove(&attempt) else { return };
         runtime.ended.insert(attempt, exit);
         self.standby.changed_at = self.now;
+        let is_hidden = self.options.injected_bug == InjectedBug::HideEvictedExit && self.was_evicted(attempt);
         self.end_program(attempt, exit);
+        if is_hidden {
+            return;
+        }
         self.end_job(attempt, process.app, process.spec);
         if exit == agent::ExitStatus::Code(1) {
             self.reach_release_step(ReleaseStep::Crashed, process.spec);
@@ -335,6 +350,7 @@ impl Simulation {
         });
         if let Some(counters) = &mut counters {
             self.read_program(attempt, counters);
+            counters.busy_mark |= self.options.injected_bug == InjectedBug::ClaimBusyMarks;
         }
         agent::input::ReplicaSample { replica: attempt.0, attempt: attempt.1, counters }
     }

@@ -54,6 +54,10 @@ pub(crate) struct SimulatedServer {
     pub(crate) disk: SimulatedDisk,
     /// The apps that it can prove to a leader. Absent in a simulation without accounts.
     pub(crate) proofs: Option<std::collections::BTreeSet<agent::AppId>>,
+    /// The latest list that its agent has accepted.
+    pub(crate) bookings: Vec<bellows_types::capacity::AppBooking>,
+    /// For a server of a pool: the provider has created it, and has not deleted it.
+    pub(crate) exists: bool,
     pub(crate) stale_until: u64,
     last_load: agent::NodeUsage,
     last_load_at: u64,
@@ -89,6 +93,8 @@ impl SimulatedServer {
             runtime: SimulatedRuntime::default(),
             ingress: SimulatedIngress::default(),
             disk: SimulatedDisk::default(),
+            bookings: Vec::new(),
+            exists: false,
             stale_until: 0,
             last_load: agent::NodeUsage::default(),
             last_load_at: 0,
@@ -129,6 +135,7 @@ impl SimulatedServer {
             version: "0.1.0".to_owned(),
             ingress: "link".to_owned(),
             allowances: Vec::new(),
+            bookings: Vec::new(),
             capabilities: bellows_types::capability::all(),
             volumes: Some(self.disk.report()),
             specs: Vec::new(),
@@ -291,9 +298,15 @@ impl Simulation {
             ToAgent::Routes(_) | ToAgent::Entrances { .. } => {}
             ToAgent::Assignments(apps) if current => self.servers[index].proofs = Some(apps.into_iter().collect()),
             ToAgent::Assignments(_) => {}
-            ToAgent::Allowances { fence, session, version, specs, allowances, kept } => {
+            ToAgent::Allowances { fence, session, version, specs, allowances, mut bookings } => {
+                if self.servers[index].agent.as_ref().is_some_and(|agent| agent.session() == Some(session)) && current {
+                    self.servers[index].bookings.clone_from(&bookings);
+                }
+                if self.options.injected_bug == InjectedBug::HideBookings {
+                    bookings.clear();
+                }
                 self.add_proofs(index, allowances.iter().map(|one| one.app));
-                self.agent(index, [agent::Input::Allowances { fence, session, version, specs, allowances, kept }]);
+                self.agent(index, [agent::Input::Allowances { fence, session, version, specs, allowances, bookings }]);
             }
             ToAgent::Acknowledged { session, ended } => {
                 self.agent(index, [agent::Input::Acknowledged { session, ended }])
@@ -395,12 +408,17 @@ impl Simulation {
     fn perform_agent_effect(&mut self, index: ServerIndex, effect: agent::Effect) {
         match effect {
             agent::Effect::Persist(record) => self.journal(index, record),
-            agent::Effect::Hello { fence, inventory, remembered, allowances, .. } => {
+            agent::Effect::Hello { fence, inventory, remembered, allowances, bookings, .. } => {
+                self.servers[index].bookings.clone_from(&bookings);
                 let earlier = inventory.iter().filter(|replica| replica.id.fence.incarnation != fence.incarnation);
                 let specs =
                     earlier.filter_map(|replica| Some((replica.digest, self.specs.get(&replica.digest)?.clone())));
-                let facts =
-                    core::input::NodeFacts { specs: specs.collect(), allowances, ..self.servers[index].facts() };
+                let facts = core::input::NodeFacts {
+                    specs: specs.collect(),
+                    allowances,
+                    bookings,
+                    ..self.servers[index].facts()
+                };
                 if let Some(stream) = self.servers[index].stream {
                     self.send_up(stream, ToController::Hello { facts: Box::new(facts), inventory, remembered });
                 }
@@ -413,7 +431,10 @@ impl Simulation {
                 self.send_in_session(index, (fence, session), ToController::Subscribe { apps, dropped });
             }
             agent::Effect::Traffic { fence, session, apps, replicas } => {
-                let report = core::input::TrafficReport { apps: apps.into_iter().map(app_traffic).collect(), replicas };
+                let mut report = core::input::TrafficReport { apps: apps.into_iter().map(app_traffic).collect(), replicas };
+                if self.options.injected_bug == InjectedBug::InterruptDemand && self.now % 40_000 < 10_000 {
+                    report.apps.iter_mut().for_each(|app| *app = core::input::AppTraffic { app: app.app, forwarded: Some(0), ..Default::default() });
+                }
                 self.send_in_session(index, (fence, session), ToController::Traffic(report));
             }
             agent::Effect::PublishEndpoint(endpoint) if self.has_traffic() => self.publish_endpoint(index, endpoint),
@@ -455,7 +476,7 @@ impl Simulation {
 }
 
 fn app_traffic((app, demand): (agent::AppId, agent::AppDemand)) -> core::input::AppTraffic {
-    let agent::AppDemand { forwarded, held, arrivals, oldest_held, refused, last_refusal, metered } = demand;
+    let agent::AppDemand { forwarded, held, arrivals, oldest_held, refused, last_refusal, metered, callers } = demand;
     let (forwarded, metered) = (Some(forwarded), Some(metered));
-    core::input::AppTraffic { app, forwarded, held, arrivals, oldest_held, refused, last_refusal, metered }
+    core::input::AppTraffic { app, forwarded, held, arrivals, oldest_held, refused, last_refusal, metered, callers }
 }

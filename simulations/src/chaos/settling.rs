@@ -18,6 +18,9 @@ impl Simulation {
             self.stop_work();
         }
         self.schedule_in(500, super::event::SimulationEvent::CheckSettled);
+        if self.has_capacity_workload() {
+            return self.check_rest();
+        }
         self.apply_last_jobs();
         match self.unsettled() {
             None => {
@@ -35,6 +38,15 @@ impl Simulation {
                     self.invariants.violate(invariant, why);
                 }
             }
+        }
+    }
+
+    /// A cluster that is too small never gets all that was declared.
+    fn check_rest(&mut self) {
+        match self.unrest() {
+            None => self.finish(),
+            Some(why) if self.is_unrest_too_long() => self.invariants.violate(67, why),
+            Some(_) => {}
         }
     }
 

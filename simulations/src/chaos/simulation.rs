@@ -15,7 +15,7 @@ use super::report::{SeedFailure, SeedReport};
 use super::restore::RestoreProgress;
 use super::server::SimulatedServer;
 use super::standby::StandbyWorkload;
-use super::traffic::{TrafficEvent, TrafficWorkload, draw_capacities};
+use super::traffic::{TrafficEvent, TrafficWorkload, POOL_SERVERS, draw_capacities, draw_small_cluster, has_quota};
 use super::{ChaosOptions, INVARIANTS, SimulatedWorkload};
 use crate::random::RandomStream;
 use bellows_core::model::Model;
@@ -72,16 +72,27 @@ impl Simulation {
             SimulatedWorkload::Data => drawn(SERVERS),
             SimulatedWorkload::Jobs => drawn(JOB_SERVERS),
             SimulatedWorkload::Traffic => draw_capacities(seed),
+            SimulatedWorkload::Capacity => [draw_small_cluster(seed), drawn(POOL_SERVERS)].concat(),
             _ => drawn(options.nodes),
         };
         let mut simulation = Self::with_servers(seed, options, &capacities);
+        if simulation.has_capacity_workload() {
+            simulation.options.accounts |= has_quota(seed);
+            simulation.options.fault_seconds /= 2;
+            simulation.network.has_only_storms = true;
+            simulation.set_pool_servers_aside();
+        }
         simulation.schedule_first_events();
         simulation
     }
 
     /// Returns a simulation without events.
     pub(crate) fn with_servers(seed: u64, options: &ChaosOptions, capacities: &[Resources]) -> Self {
-        let late = if options.workload == SimulatedWorkload::Data { LATE_SERVERS } else { 0 };
+        let late = match options.workload {
+            SimulatedWorkload::Data => LATE_SERVERS,
+            SimulatedWorkload::Capacity => POOL_SERVERS,
+            _ => 0,
+        };
         let joining = capacities.len() as u32 - late;
         let standby = StandbyWorkload::new(seed, options, capacities.len());
         Self {
@@ -139,7 +150,7 @@ impl Simulation {
             self.schedule_in(3_000, SimulationEvent::Data(DataEvent::Write));
         }
         if self.has_traffic() {
-            self.network.calm = true;
+            self.network.calm = !self.has_capacity_workload();
             self.schedule_in(2_000, SimulationEvent::Traffic(TrafficEvent::Begin));
         } else {
             self.schedule_in(5_000, SimulationEvent::InjectFault);
@@ -211,7 +222,11 @@ impl Simulation {
     }
 
     pub(crate) fn has_traffic(&self) -> bool {
-        self.options.workload == SimulatedWorkload::Traffic
+        self.options.workload == SimulatedWorkload::Traffic || self.has_capacity_workload()
+    }
+
+    pub(crate) fn has_capacity_workload(&self) -> bool {
+        self.options.workload == SimulatedWorkload::Capacity
     }
 
     pub(crate) fn faults_active(&self) -> bool {

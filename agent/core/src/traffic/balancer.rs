@@ -37,6 +37,8 @@ pub struct AppBalancer {
     queue: HoldQueue,
     rejected: RejectedRequests,
     arrivals: u64,
+    /// When each app last called this one. See `Demand::callers`.
+    callers: BTreeMap<crate::ids::AppId, Timestamp>,
     tickets: u64,
     /// Number of requests that were sent to replicas.
     forwarded: u64,
@@ -55,11 +57,17 @@ impl AppBalancer {
     pub fn arrive(&mut self, now: Timestamp, bytes: Bytes) -> (TrackedRequest, RequestDecision) {
         self.advance_meter(now);
         self.arrivals += 1;
+        self.callers.retain(|_, called_at| now - *called_at <= bellows_types::capacity::IN_USE_FOR);
         self.tickets += 1;
         let mut request =
             TrackedRequest { ticket: Ticket(self.tickets), ahead: 0, since: now, bytes, tried: Vec::new() };
         let decision = self.dispatch(now, &mut request);
         (request, decision)
+    }
+
+    /// Notes that the next request comes from a replica of this app.
+    pub fn note_caller(&mut self, now: Timestamp, caller: crate::ids::AppId) {
+        self.callers.insert(caller, now);
     }
 
     /// Decides anew about a request that a replica declined.
@@ -305,6 +313,7 @@ impl AppBalancer {
             arrivals: self.arrivals,
             oldest_held: self.queue.oldest(),
             refused: self.rejected.clone(),
+            callers: self.callers.keys().copied().collect(),
         }
     }
 

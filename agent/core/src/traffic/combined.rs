@@ -87,6 +87,7 @@ impl AppReports {
             wake_times.extend(demand.wake_times.iter().copied());
             sum.forwarded = sum.forwarded.saturating_add(demand.forwarded);
             sum.held = sum.held.saturating_add(demand.held);
+            sum.callers.extend(&demand.callers);
             sum.oldest_held = sum.oldest_held.into_iter().chain(demand.oldest_held).min();
             let metered = &mut sum.metered;
             metered.streaming = metered.streaming.saturating_add(demand.metered.streaming);

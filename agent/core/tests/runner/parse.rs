@@ -8,8 +8,8 @@ use bellows_agent_core::{
     OrderAction, OrderSequence, Probe, Reason, ReplicaId, Resources, RevisionNumber, RunSpec, SessionId, SpecDigest,
     Timestamp,
 };
-use bellows_types::KeptRoom;
 use bellows_types::app::{StandbyMode, StandbyTerms, WarmUpRequest};
+use bellows_types::capacity::AppBooking;
 use bellows_types::reason::ROOM;
 
 pub fn resources(cpu: u64, memory: u64) -> Resources {
@@ -118,7 +118,7 @@ pub fn demand(words: &[&str]) -> Input {
     Input::Demand { app, demand }
 }
 
-/// `allowances FENCE SESSION ID:SPEC ... kept:APP:SPEC[:OPEN_TO] ...`.
+/// `allowances FENCE SESSION ID:SPEC ... kept:APP:SPEC[:SOURCE] ...`.
 pub fn allowances(words: &[&str]) -> Input {
     let specs = ["web", "job", "brief", "huge"].map(|name| (digest(name), spec(name))).to_vec();
     let one = |word: &&str| {
@@ -129,15 +129,15 @@ pub fn allowances(words: &[&str]) -> Input {
 
     let room = |word: &str| {
         let parts: Vec<&str> = word.split(':').collect();
-        KeptRoom {
+        AppBooking {
             app: app(parts[0]),
             total: spec(parts[1]).resources,
-            open_to: parts[2..].iter().map(|one| app(one)).collect(),
+            sources: parts[2..].iter().map(|id| id.parse().expect("a replica id")).collect(),
         }
     };
-    let kept = words[3..].iter().filter_map(|word| word.strip_prefix("kept:")).map(room).collect();
+    let bookings = words[3..].iter().filter_map(|word| word.strip_prefix("kept:")).map(room).collect();
     let allowances = words[3..].iter().filter(|word| !word.starts_with("kept:")).map(one).collect();
-    Input::Allowances { fence: fence(words[1]), session: session(words[2]), version: 1, specs, allowances, kept }
+    Input::Allowances { fence: fence(words[1]), session: session(words[2]), version: 1, specs, allowances, bookings }
 }
 
 fn order(word: &str) -> Order {
@@ -176,6 +176,7 @@ fn terms(words: &[&str]) -> Box<StandbyTerms> {
         warm_up: words.contains(&"warm").then(|| WarmUpRequest { port: 80, path: "/".to_owned(), host: String::new() }),
         may_yield: words.contains(&"yields"),
         keeps_data: words.contains(&"data"),
+        priority: i32::from(words.contains(&"important")),
     })
 }
 

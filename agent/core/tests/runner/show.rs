@@ -23,11 +23,14 @@ pub fn show_effect(effect: &Effect) -> String {
             let words: String = words.iter().filter(|(is, _)| *is).map(|(_, word)| *word).collect();
             format!("publish {id}.{attempt}{words}")
         }
-        Effect::Hello { fence, session, inventory, remembered, allowances } => {
+        Effect::Hello { fence, session, inventory, remembered, allowances, bookings } => {
             let mut text = format!("hello {fence} {session}{}", show_replicas(inventory));
             if !allowances.is_empty() {
                 let ids: Vec<_> = allowances.iter().map(|allowance| allowance.id).collect();
                 write!(text, "\n      may start {}", join(&ids)).expect("writing to a string succeeds");
+            }
+            if !bookings.is_empty() {
+                write!(text, "\n      has {}", show_bookings(bookings)).expect("writing to a string succeeds");
             }
             if !remembered.is_empty() {
                 write!(text, "\n      remembers{}", show_replicas(remembered)).expect("writing to a string succeeds");
@@ -52,7 +55,9 @@ pub fn show_effect(effect: &Effect) -> String {
         }
         Effect::CloseSession { session, message } => format!("close {session}: {message}"),
         Effect::Pull { image } => format!("pull {image}"),
-        Effect::LimitCpu { replica, attempt } => format!("limit cpu of {replica}.{attempt}"),
+        Effect::LimitCpu { replica, attempt, is_borrowed } => {
+            format!("limit cpu of {replica}.{attempt}{}", if *is_borrowed { ", at the lowest weight" } else { "" })
+        }
         Effect::LowerCpu { replica, attempt } => format!("lower cpu of {replica}.{attempt}"),
         Effect::WarmUp { replica, attempt, request } => format!("warm up {replica}.{attempt} with {}", request.path),
         Effect::SwapOut { replica, attempt, run, mode, keeps_data, rehearsal } => {
@@ -81,6 +86,11 @@ pub fn show_effect(effect: &Effect) -> String {
     }
 }
 
+fn show_bookings(bookings: &[bellows_types::capacity::AppBooking]) -> String {
+    let apps: Vec<_> = bookings.iter().map(|booking| booking.app).collect();
+    format!("bookings for [{}]", join(&apps))
+}
+
 fn show_record(record: &Record) -> String {
     let durable = if record.durable() { " (synced)" } else { "" };
     let text = match record {
@@ -101,6 +111,7 @@ fn show_record(record: &Record) -> String {
             format!("attempt {replica}.{attempt} after {crashes} crashes{last}")
         }
         Record::Ended { replica, ended, .. } => format!("ended {replica}: {}, {}", ended.exit, ended.reason),
+        Record::Bookings(bookings) => show_bookings(bookings),
         Record::Forgotten { replica } => format!("forgotten {replica}"),
     };
     text + durable

@@ -247,6 +247,9 @@ impl<S: ByteStream> ClientConnection<S> {
         self.keep_alive.set(timeouts.keep_alive);
         let is_no_wake =
             port.has_no_wake && self.worker.is_no_wake(&self.entry, host, path, request.user_agent(inbound.filled()));
+        if !is_no_wake {
+            app.note_entry(&self.entry);
+        }
         let mut exchange = Exchange::new(self, request, port.max_body, timeouts);
         let bytes = inbound.filled().len();
         let mut admission =

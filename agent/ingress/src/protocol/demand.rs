@@ -27,6 +27,7 @@ pub fn demand_to_wire(now: Timestamp, app: AppId, demand: Demand) -> AppDemand {
         last_refused: (refused > 0).then(|| RefusedRequest { why, ago_ms: (now - at).0 }),
         forwarded: Some(demand.forwarded),
         metered: Some(demand.metered.into()),
+        callers: demand.callers.iter().map(|caller| caller.0).collect(),
     };
     AppDemand { traffic: Some(traffic), replicas: demand.in_flight.into_iter().map(replica).collect() }
 }
@@ -43,6 +44,7 @@ pub fn demand_from_wire(now: Timestamp, wire: AppDemand) -> Result<(AppId, Deman
         oldest_held: (traffic.held > 0).then(|| before(traffic.oldest_held_ms)),
         refused: traffic.last_refused.map(rejected).unwrap_or_default(),
         metered: traffic.metered.map(Into::into).unwrap_or_default(),
+        callers: traffic.callers.into_iter().map(AppId).collect(),
         ..Demand::default()
     };
     for requests in wire.replicas {
@@ -67,6 +69,7 @@ mod tests {
             forwarded: 2,
             held: 1,
             arrivals: 9,
+            callers: vec![AppId(2)],
             oldest_held: Some(Timestamp(now - 20)),
             refused: RejectedRequests { count: 3, why: "full".to_owned(), at: Timestamp(now - 10) },
             ..Demand::default()

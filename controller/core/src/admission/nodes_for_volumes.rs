@@ -7,6 +7,7 @@ use bellows_types::capability::MOUNTS;
 use bellows_types::report::StandbyState;
 use bellows_types::{AppSpec, Bytes, NodeId, Resources};
 
+use crate::capacity::ledger::reserved_by;
 use crate::context::ClusterView;
 use crate::model::App;
 use crate::model::command::Refusal;
@@ -14,7 +15,7 @@ use crate::model::operations::{OperationPhase, TransferSource};
 use crate::model::volumes::volume_keys;
 use crate::orphans::Orphan;
 use crate::placement::filters::unsuitable;
-use crate::placement::own_room::{kept_against, reserved_by, size_with_rollback};
+use crate::plan::bookings::size_with_rollback;
 use crate::pools::servers::{PoolServerState, all_servers};
 use crate::state::rejections::Filter;
 
@@ -267,15 +268,20 @@ fn obtainable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Reso
         .fold(Resources::default(), |sum, one| sum + one.resources)
 }
 
+/// Returns what other apps have booked on a node, except those that this one outranks.
 fn kept_for_others(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resources {
-    kept_against(view, node, view.model.app_named(spec).map(|app| app.id), spec.priority)
+    let own = view.model.app_named(spec).map(|app| app.id);
+    let others =
+        view.state.bookings.on(node).filter(|(_, one)| Some(one.app) != own && view.priority(one.app) >= spec.priority);
+    others.fold(Resources::default(), |sum, (_, booking)| sum + booking.size)
 }
 
 /// Includes the room of the app's own replicas, if they stop before one with its first volume starts.
 fn free_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resources {
     let stops_first = spec.mounts.has_one_writer() && view.model.volume_node(spec).is_none();
     let own = view.model.app_named(spec).filter(|_| stops_first).map(|app| reserved_by(view, app.id, node));
-    view.free_on(node) + own.unwrap_or_default()
+    let unreserved = view.state.node(node).map(|status| status.facts.capacity - status.reserved);
+    unreserved.unwrap_or_default() + own.unwrap_or_default()
 }
 
 /// Returns the free room on a node that is not kept for other apps.
@@ -293,8 +299,7 @@ fn size_to_fit(view: &ClusterView<'_>, spec: &AppSpec) -> Resources {
 fn replicas_to_fit(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> u32 {
     let home = view.model.volume_node(spec).filter(|home| *home != node && view.is_connected(*home));
     let Some((app, home)) = view.model.app_named(spec).zip(home) else { return 1 };
-    let places = view.state.kept.places.get(&app.id).and_then(|places| places.get(&home));
-    places.map_or(0, |kept| kept.replicas).max(view.replicas_on(app.id, home)).min(view.needed(app.id)).max(1)
+    (view.state.bookings.replicas_of(app.id) + view.replicas_on(app.id, home)).min(view.needed(app.id)).max(1)
 }
 
 /// Returns whether the app's replicas fit on the node beside `reserved`, at once or when others have yielded.

@@ -32,10 +32,7 @@ impl ScalingState {
         self.reading = reading;
         self.note_required(now, bounds, required, limits);
         if required > before {
-            let allowed = self.reading.most_while_yielding.map_or(required, |most| most.max(bounds.min).min(required));
-            if allowed > before {
-                self.scale_up(now, bounds, allowed);
-            }
+            self.scale_up(now, bounds, required);
         } else if self.history.is_full(now, self.idle_grace.max(limits.min_observation)) {
             self.scale_down(now, bounds);
         }
@@ -172,6 +169,7 @@ impl ScalingState {
             starts => format!(", {} from the standby not getting ready", count(starts, "replica", "replicas")),
         };
         let demand = if texts.is_empty() { "no target".to_owned() } else { texts.join("; ") };
-        format!("{demand}{overdue}, spare {}, between {} and {}", bounds.spare, bounds.min, bounds.max)
+        let callers = if self.reading.is_required_by_callers { ", 1 for an app that calls it" } else { "" };
+        format!("{demand}{callers}{overdue}, spare {}, between {} and {}", bounds.spare, bounds.min, bounds.max)
     }
 }

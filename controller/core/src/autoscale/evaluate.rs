@@ -1,17 +1,16 @@
 //! Reads the demand of elastic apps and applies the decisions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::concurrency::{ConcurrencyInput, ConcurrentRequests, LASTING, concurrent_requests};
 use super::decide::UnorderedStart;
 use super::{bounds, hold, memory, metrics, policy, quota};
+use crate::capacity::ranks::longest_start;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
-use crate::ids::{AppId, NodeId};
+use crate::ids::AppId;
 use crate::model::App;
 use crate::model::command::{Change, Decision};
-use crate::placement::filters::free_places;
-use crate::placement::measured::placed_spec;
 use crate::routing::hold_time;
 use crate::state::app::AppStatus;
 use crate::state::load_history::LoadSample;
@@ -67,9 +66,13 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(reading) = read_demand(&ctx.view(), declared, bounds, demand, open) else {
         return;
     };
+    let is_in_use = reading.required(0) > 0 || has_work_without_demand(&ctx.view(), declared);
     let Some(AppStatus { scaling: Some(scaling), requests, .. }) = ctx.state.apps.get_mut(&app) else {
         return;
     };
+    if is_in_use {
+        scaling.used_at = now;
+    }
     let has_changed = scaling.decide(now, bounds, reading, limits);
     if scaling.wanted == 0 {
         // Otherwise the next single request would be taken for the return of the earlier load.
@@ -85,6 +88,15 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     metrics::report_changes(ctx, declared);
     quota::report(ctx, declared);
     hold::update(ctx, declared, bounds, open.map_or(Millis(0), |open| open.oldest_held));
+}
+
+/// Returns whether a replica holds its busy mark, or the first one is starting. Its client may give up and try again.
+fn has_work_without_demand(view: &ClusterView<'_>, declared: &App) -> bool {
+    let Some(status) = view.state.apps.get(&declared.id) else { return false };
+    let since =
+        status.scaling.as_ref().and_then(|scaling| scaling.starting_since).filter(|_| status.counts.ready() == 0);
+    status.counts.marked > 0
+        || since.is_some_and(|since| view.now < since + longest_start(status, &declared.serving().spec))
 }
 
 /// Raises the wanted count to the replicas that run.
@@ -207,30 +219,14 @@ fn read_demand(
         overloaded: status.requests.held > 0 || counts.overloaded > 0,
         filled: filled_replicas(bounds, status),
         start_time: if returns_from_standby { Millis(0) } else { time_to_first_answer(view.now, status) },
-        most_while_yielding: most_while_yielding(view, declared, status),
+        is_required_by_callers: status.callers.requires_replica
+            && bounds.policies.iter().any(ScalingPolicy::counts_requests),
         overdue_starts: super::overdue_starts::count(view, declared, status),
         missing_metrics: Vec::new(),
         required_by_metrics: 0,
     };
     metrics::evaluate(view, declared, status, &mut reading);
     Some(reading)
-}
-
-/// A further replica would take the room that is being freed for the app that the requests probably wait for.
-fn most_while_yielding(view: &ClusterView<'_>, declared: &App, status: &AppStatus) -> Option<u32> {
-    let (app, running) = (declared.id, status.counts.current);
-    let is_awaited = view.state.awaiting_room.iter().any(|other| *other != app);
-    if running == 0 || !is_awaited || !status.requests.is_stalled(view.now) {
-        return None;
-    }
-    let yielding = view.replicas_of(app).filter(|(_, replica)| replica.is_retiring_for_room());
-    let promised: BTreeSet<NodeId> = yielding.map(|(_, replica)| replica.node).collect();
-    if promised.is_empty() {
-        return None;
-    }
-    let spec = &*placed_spec(view, app, declared.serving());
-    let others = view.state.nodes().filter(|(node, _)| !promised.contains(node));
-    Some(others.fold(running, |sum, (node, _)| sum.saturating_add(free_places(view, app, node, spec))))
 }
 
 fn concurrency_target(bounds: &Autoscaling) -> Option<u32> {

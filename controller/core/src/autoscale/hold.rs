@@ -2,6 +2,7 @@
 
 use bellows_types::ExitStatus;
 use bellows_types::app::Autoscaling;
+use bellows_types::capacity::LATE_AFTER;
 use bellows_types::report::StandbyState;
 use bellows_types::units::Millis;
 
@@ -13,8 +14,6 @@ use crate::state::replica::Replica;
 
 /// Most images are on the node, and their replicas run within this time.
 const USUAL_PULL: Millis = Millis(2_000);
-/// A wake that still waits after this time is behind other wakes. One that cannot get room has been reported by then.
-const USUAL_WAIT_FOR_ROOM: Millis = Millis(3_000);
 
 pub(super) fn update(ctx: &mut LeaderContext<'_>, declared: &App, bounds: &Autoscaling, oldest_held: Millis) {
     let Some(status) = ctx.state.apps.get(&declared.id) else { return };
@@ -37,8 +36,9 @@ fn has_reason(
         // The program has worked, so the cause may be the node, for example its full disk. The replacement avoids that node.
         let was_not_launched = status.failed_start.is_some_and(|(_, exit)| exit == ExitStatus::NotStarted);
         let tries_other_node = was_not_launched && declared.last_good.is_some() && status.backoff.delay.level == 1;
+        // A wake that cannot get capacity has been reported by then.
         let gets_room = |(_, replica): (_, &Replica)| match replica.standby_state() {
-            Some(StandbyState::WaitingForRoom) => oldest_held >= USUAL_WAIT_FOR_ROOM,
+            Some(StandbyState::WaitingForRoom) => oldest_held >= LATE_AFTER,
             state => state == Some(StandbyState::WaitingForStops),
         };
         let awaits_wake = || !status.standby.replicas.is_empty() && view.replicas_of(declared.id).any(gets_room);
@@ -46,7 +46,14 @@ fn has_reason(
         let stops_slowly = |(_, replica): (_, &Replica)| replica.is_stopping() && replica.standby.is_some();
         let is_place_limited = declared.stops_first() || declared.current.spec.max_per_node.is_some();
         let awaits_stop = || is_place_limited && view.replicas_of(declared.id).any(stops_slowly);
-        if tries_other_node || (oldest_held >= USUAL_PULL && is_pulling()) || awaits_wake() || awaits_stop() {
+        // The test replica serves once it has passed, and gives up its capacity if it fails.
+        let awaits_trial = status.counts.trial > 0 && status.unplaced.is_some();
+        if awaits_trial
+            || tries_other_node
+            || (oldest_held >= USUAL_PULL && is_pulling())
+            || awaits_wake()
+            || awaits_stop()
+        {
             return true;
         }
     } else if status.start_time.is_none() && oldest_held > declared.current.spec.traffic.hold.time {

@@ -1,6 +1,7 @@
 //! Decides how many replicas an elastic app should have: from demand, never from the number of replicas that run.
 
 pub mod bounds;
+pub mod callers;
 pub mod concurrency;
 pub mod decide;
 pub mod evaluate;

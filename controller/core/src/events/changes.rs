@@ -181,7 +181,6 @@ fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
     slots.into_iter().for_each(|slot| re_evaluate_replica(ctx, slot));
     certificates::app_changed(ctx, app);
     ctx.state.metric_readers.outdated.insert(app);
-    crate::placement::own_room::app_changed(ctx, app);
     crate::routing::app_changed(ctx, app);
     ctx.state.to_plan.insert(app);
     runs_changed(ctx, app);
@@ -226,7 +225,7 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lea
         Scale::Fixed { .. } => status.scaling = None,
         Scale::Auto(policy) => {
             let recorded = &declared.counted;
-            let scaling = status.scaling.get_or_insert_with(|| ScalingState::new(declared.wanted, recorded));
+            let scaling = status.scaling.get_or_insert_with(|| ScalingState::new(now, declared.wanted, recorded));
             scaling.set_metrics(now, &policy.metrics);
             (scaling.bounds.policy, scaling.bounds.source) = Default::default();
             scaling.bounds.update(now, declared, policy, lead);
@@ -335,6 +334,7 @@ fn node_removed(ctx: &mut LeaderContext<'_>, node: NodeId) {
     for slot in ctx.state.replicas_on(node) {
         terminated::end_unreported(ctx, slot, ExitStatus::Unknown, reason.clone(), false);
     }
+    ctx.state.cancel_bookings_on(node);
     ctx.state.remove_node(node);
     volumes::reported(ctx, node, None);
     let why = sessions::not_a_member(&ctx.view(), node);

@@ -13,8 +13,7 @@ use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, SessionId};
 use crate::input::{
     Activity, AgentReport, ExitStatus, NodeFacts, NodeUsage, RejectedOrder, RejectionCause, ReplicaReport,
 };
-use crate::placement::promises::await_claims;
-use crate::plan::{allowances, failures};
+use crate::plan::{allowances, bookings, failures};
 use crate::state::replica::{ReplicaSlot, RetirementStage};
 use bellows_types::reason::Reason;
 use bellows_types::report::KernelResource;
@@ -74,10 +73,8 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
             terminated::remember_report(ctx, node, report, end);
         }
     }
-    if inventory.iter().any(|report| report.stops_for_room) {
-        await_claims(ctx, node);
-    }
     take_reports(ctx, node, session, inventory);
+    bookings::adopt(ctx, node);
     allowances::adopt(ctx, node);
     assignments::send(ctx, node);
     changes::node_changed(ctx, node);

@@ -99,6 +99,7 @@ fn node_lost(ctx: &mut LeaderContext<'_>, node: NodeId, silence: Millis) {
     ctx.emit(EventKind::NodeLost, EventSubject::node(node), Reason::new("node_lost", text));
     traffic::ingress_lost(ctx, node);
     allowances::release_all(ctx, node);
+    ctx.state.cancel_bookings_on(node);
     ctx.state.node_changed(node);
     ctx.state.update_accounted();
     failures::note_loss(ctx);

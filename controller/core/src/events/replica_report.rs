@@ -7,7 +7,7 @@ use crate::effect::EventKind;
 use crate::events::{assignments, standby, terminated};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
 use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReport, Termination};
-use crate::placement::own_room;
+use crate::plan::bookings;
 use crate::plan::standby::{REFILL_AFTER_WAKE, postpone_refill};
 use crate::state::allowance::ALLOWANCE;
 use crate::state::replica::{
@@ -47,7 +47,7 @@ pub fn ended(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport, e
         None => {
             // It may have ended between two leaders.
             if end.reason.code != ROOM {
-                own_room::keep_for_replacement(ctx, report.app, node, report.reserved);
+                bookings::keep_for_replacement(ctx, report.app, node, report.reserved);
             }
             ctx.state.to_plan.extend(ctx.model.active_run(report.app).map(|run| run.id));
             terminated::remember_report(ctx, node, report, end);

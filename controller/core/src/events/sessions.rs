@@ -216,7 +216,7 @@ fn open(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, agent: Ag
         sent,
         acknowledged,
         allowances_version: 0,
-        kept: Vec::new(),
+        bookings: Vec::new(),
         notice: None,
         since: now,
     };

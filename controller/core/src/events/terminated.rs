@@ -7,8 +7,8 @@ use crate::ids::NodeId;
 use crate::input::{ExitStatus, ReplicaReport, Termination};
 use crate::model::TerminatedReplica;
 use crate::model::command::Change;
-use crate::placement::own_room;
 use crate::placement::reason::placement_reason;
+use crate::plan::bookings;
 use crate::plan::{failures, standby, trial};
 use crate::state::crashes::CrashLoopEnd;
 use crate::state::replica::{OwnershipStatus, ReplicaRole, ReplicaSlot};
@@ -60,8 +60,8 @@ fn end_replica(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, end: Termination,
             trial::failed(ctx, app, Reason::new(&why.code, exit_with_reason(exit, &why)));
         }
     }
-    if why.code != ROOM && own_room::leaves_room_to_own_app(&ctx.view(), &replica) {
-        own_room::keep_for_replacement(ctx, app, node, replica.declared_resources());
+    if why.code != ROOM && bookings::is_to_be_replaced(&ctx.view(), &replica) {
+        bookings::keep_for_replacement(ctx, app, node, replica.resources);
     }
     if why.code == ROOM && replica.is_standby() {
         standby::postpone_refill(ctx, app, standby::REFILL_AFTER_EVICTION);

@@ -4,7 +4,6 @@ use super::{Checker, Groups};
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::input::Lifecycle;
 use crate::plan::eviction::UNREADY_FOR_TRIAL;
-use crate::plan::first_readings;
 use crate::state::allowance::GrantedAllowance;
 use crate::state::app::AppStatus;
 use crate::state::replica::{
@@ -257,7 +256,6 @@ impl<'a> Checker<'a> {
             || now < self.view.state.replacement_limiter.active_until
             || status.assumed > 0
             || self.view.starts_postponed_until(id).is_some()
-            || first_readings::must_wait(&self.view, id)
             || self.view.model.apps.get(&id).is_some_and(|app| crate::plan::conditions::blocks_starts(&self.view, app))
             || !status.allowances.is_empty()
             || replicas.iter().any(|one| one.role != ReplicaRole::Current || one.retirement.is_some());

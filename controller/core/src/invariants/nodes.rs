@@ -30,6 +30,10 @@ impl Checker<'_> {
         let reserved = sum(&|replica| replica.resources);
         let stored = status.reserved;
         self.require(reserved == stored, 2, || format!("{id} has {stored:?} reserved, actual {reserved:?}"));
+        let bookings = self.view.state.bookings.on(id);
+        let booked = bookings.fold(Resources::default(), |sum, (_, booking)| sum + booking.size);
+        let stored = status.booked;
+        self.require(booked == stored, 2, || format!("{id} has {stored:?} booked, actual {booked:?}"));
         let measured_after = self.view.limits.measured_after;
         let unmeasured = sum(&|replica| {
             let observed = &replica.observed;
@@ -47,7 +51,11 @@ impl Checker<'_> {
             |one: &Replica| matches!(&one.placement, PlacementRecord::Reported(why) if why.code == ALLOWANCE);
         let ordered_at = replicas.iter().filter(|one| one.start_order.is_some()).map(|one| one.since).max();
         let crossed = replicas.iter().filter(|one| by_agent(one) && Some(one.since) >= ordered_at);
-        let fits = crossed.fold(status.reserved, |sum, one| sum - one.resources).fits(&status.facts.capacity);
+        let mut reserved = crossed.fold(status.reserved, |sum, one| sum - one.resources);
+        for borrower in replicas.iter().filter(|one| one.placement.borrows_cpu()) {
+            reserved.cpu = reserved.cpu - borrower.resources.cpu;
+        }
+        let fits = reserved.fits(&status.facts.capacity);
         // So may a wake, or the growth of a standby replica.
         let fits = fits || replicas.iter().any(|one| one.standby.is_some());
         let newest = replicas.iter().filter(|replica| replica.start_order.is_some()).map(|replica| replica.id).max();

@@ -19,12 +19,8 @@ pub fn choose(
     let app = view.state.apps.get(&request.app);
     let clean = app.is_none_or(|app| request.backoff(app).is_clean());
     let by_node = request.spread.as_ref().is_some_and(|spread| spread.by_node);
-    let keys_are_final = class.is_own()
-        && clean
-        && !by_node
-        && request.delayed_wakes.is_empty()
-        && request.promised.is_empty()
-        && request.unused_memory.is_none();
+    let keys_are_final =
+        class.is_own() && clean && !by_node && request.delayed_wakes.is_empty() && request.unused_memory.is_none();
     let mut top = TopCandidates { view, request, class, app, skew: 0, keys_are_final, best: None, second: None };
     top.search_zones(class);
     let for_image = top.prefer_node_with_image();
@@ -178,9 +174,7 @@ impl TopCandidates<'_> {
             return Some((self.skew, key));
         };
         let here = app.per_node.get(&node).copied().unwrap_or(0);
-        let is_full = request.backoff(app).is_full(node, view.now)
-            || request.delayed_wakes.contains_key(&node)
-            || request.takes_promised_room(view, node);
+        let is_full = request.backoff(app).is_full(node, view.now) || request.delayed_wakes.contains_key(&node);
         if is_full || request.spec.max_per_node.is_some_and(|most| here >= most) {
             return None;
         }

@@ -1,11 +1,10 @@
 //! Decides which nodes can take a replica. Each rejection names its filter, so that lack of room can be explained.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::measured::{UnusedMemoryFilter, delayed_wakes};
-use super::own_room::{kept_on, room_for};
-use super::promises::{leaves_promised_room, promised_nodes};
 use super::spread::SpreadState;
+use crate::capacity::ledger::available_to;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
 use crate::model::command::NodeState;
@@ -31,8 +30,6 @@ pub struct PlacementRequest<'a> {
     pub unused_memory: Option<UnusedMemoryFilter>,
     /// See [`delayed_wakes`].
     pub delayed_wakes: BTreeMap<NodeId, Resources>,
-    /// See [`promised_nodes`].
-    pub promised: BTreeSet<NodeId>,
 }
 
 impl<'s> PlacementRequest<'s> {
@@ -44,13 +41,7 @@ impl<'s> PlacementRequest<'s> {
         trial: bool,
     ) -> Self {
         let delayed_wakes = if trial { BTreeMap::new() } else { delayed_wakes(view, app, spec) };
-        let promised = promised_nodes(view, app);
-        Self { app, spec, spread, trial, is_memory_measured: false, unused_memory: None, delayed_wakes, promised }
-    }
-
-    /// Returns whether the replica would take room on the node that is kept for another app.
-    pub(super) fn takes_promised_room(&self, view: &ClusterView<'_>, node: NodeId) -> bool {
-        self.promised.contains(&node) && !leaves_promised_room(view, node, self.app, self.spec.resources)
+        Self { app, spec, spread, trial, is_memory_measured: false, unused_memory: None, delayed_wakes }
     }
 
     /// Crashes of a trial do not speak against a node for the revision that works, and the reverse.
@@ -108,7 +99,11 @@ pub fn rejection(
     if request.delayed_wakes.contains_key(&node) {
         return Some(Filter::DelayedWake);
     }
-    let free = view.state.node(node)?.free();
+    let status = view.state.node(node)?;
+    let free = status.free();
+    if spec.resources.fits(&(status.facts.capacity - status.reserved)) && !spec.resources.fits(&free) {
+        return Some(rejection_by_app(view, node, request, class).unwrap_or(Filter::Booked));
+    }
     if spec.resources.cpu > free.cpu {
         return Some(Filter::Cpu);
     }
@@ -125,9 +120,7 @@ pub fn lacks_only_room(
     request: &PlacementRequest<'_>,
     class: &EquivalenceClass,
 ) -> bool {
-    !request.delayed_wakes.contains_key(&node)
-        && out_of_service(view, node, request.spec).is_none()
-        && rejection_by_app(view, node, request, class).is_none()
+    out_of_service(view, node, request.spec).is_none() && rejection_by_app(view, node, request, class).is_none()
 }
 
 /// Applies the filters that depend on the app's own replicas.
@@ -137,9 +130,6 @@ fn rejection_by_app(
     request: &PlacementRequest<'_>,
     class: &EquivalenceClass,
 ) -> Option<Filter> {
-    if request.takes_promised_room(view, node) {
-        return Some(Filter::Promised);
-    }
     if has_reached_max_per_node(view, request.app, node, request.spec) {
         return Some(Filter::MaxPerNode);
     }
@@ -155,18 +145,6 @@ fn rejection_by_app(
     let rejected = spread.zone_excess(class.zone_of(node)?).is_none();
     let labelled = view.label(node, &rule.by).is_some();
     rejected.then_some(if labelled { Filter::Spread } else { Filter::NoSpreadLabel })
-}
-
-/// Returns how many more replicas of an app a node can take, without regard to its spread.
-pub fn free_places(view: &ClusterView<'_>, app: AppId, node: NodeId, spec: &AppSpec) -> u32 {
-    if out_of_service(view, node, spec).is_some() {
-        return 0;
-    }
-    let (free, size) = (room_for(view, node, app), spec.resources);
-    let by_room = [free.cpu.0.checked_div(size.cpu.0), free.memory.0.checked_div(size.memory.0)];
-    let by_limit = spec.max_per_node.map(|most| u64::from(most.saturating_sub(view.replicas_on(app, node))));
-    let least = by_room.into_iter().flatten().chain(by_limit).min();
-    least.and_then(|places| u32::try_from(places).ok()).unwrap_or(u32::MAX)
 }
 
 pub fn has_reached_max_per_node(view: &ClusterView<'_>, app: AppId, node: NodeId, spec: &AppSpec) -> bool {
@@ -186,7 +164,7 @@ pub fn fits_instead(
     class: &EquivalenceClass,
 ) -> bool {
     let (node, spec) = (old.node, request.spec);
-    let free = view.free_on(node) + old.resources - kept_on(view, node, request.app);
+    let free = available_to(view, node, request.app) + old.resources;
     let full = view.state.apps.get(&request.app).is_some_and(|status| request.backoff(status).is_full(node, view.now));
     if out_of_service(view, node, spec).is_some()
         || !spec.resources.fits(&free)

@@ -4,8 +4,6 @@ pub mod choose;
 pub mod classes;
 pub mod filters;
 pub mod measured;
-pub mod own_room;
-pub mod promises;
 pub mod rank;
 pub mod reason;
 pub mod rejections;

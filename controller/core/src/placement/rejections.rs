@@ -90,7 +90,9 @@ impl Rejections {
         let remedy = main_cause.map_or("", |(filter, rejected)| short_remedy(*filter, rejected.is_memory_measured));
         let is_full = [Filter::Cpu, Filter::Memory].iter().any(|filter| self.0.contains_key(filter));
         let remedy = match is_full && !spec.mounts.volumes.is_empty() {
-            _ if view.state.promised.has_app(app) => "Replicas that free capacity for it are finishing their work",
+            _ if view.state.bookings.of_app(app).any(|(_, booking)| !booking.sources.is_empty()) => {
+                "Replicas that free capacity for it are finishing their work"
+            }
             true => "Stop other replicas on the node of its volumes, lower `resources`, or run `bellows volume move`",
             false => remedy,
         };
@@ -132,7 +134,7 @@ impl RejectedNodes {
             Filter::Draining => "draining".to_owned(),
             Filter::NotUp => "not connected".to_owned(),
             Filter::Constraint(at) => spec.constraints.get(at).map_or_else(String::new, unmet),
-            Filter::Promised => "whose capacity is reserved for another app".to_owned(),
+            Filter::Booked => "whose capacity is reserved for another app".to_owned(),
             Filter::DelayedWake => "where its standby replica waits for capacity to wake".to_owned(),
             Filter::Cpu => format!("with too little CPU ({} requested, at most {} free)", requested.cpu, self.free.cpu),
             Filter::Memory => {
@@ -179,7 +181,7 @@ impl RejectedNodes {
                 let (requested, free, capacity) = (spec.resources.memory, self.free.memory, self.capacity.memory);
                 room_remedy("resources.memory", "memory", requested > capacity, (requested, free, capacity))
             }
-            Filter::Promised => format!(
+            Filter::Booked => format!(
                 "wait until that app has started (see `bellows explain {first}`), add a node, or raise `priority`"
             ),
             Filter::MaxPerNode => "raise `max_per_node`, or add nodes".to_owned(),
@@ -237,7 +239,7 @@ fn short_remedy(filter: Filter, is_memory_measured: bool) -> &'static str {
         Filter::Cordoned | Filter::Draining => "Run `bellows uncordon NODE`",
         Filter::NotUp => "Check the servers that `bellows nodes` shows as not connected",
         Filter::Constraint(_) => "Add a node with that label, or change the constraint",
-        Filter::DelayedWake | Filter::Promised => "Add a node, or stop other replicas",
+        Filter::DelayedWake | Filter::Booked => "Add a node, or stop other replicas",
         Filter::Cpu => "Add a node, or lower `resources.cpu` or the number of replicas",
         Filter::Memory if is_memory_measured => {
             "The app uses more than `resources.memory`. Add a node, or stop other replicas"

@@ -5,8 +5,7 @@ use std::borrow::Cow;
 use bellows_types::{AppSpec, Resources};
 
 use super::filters::out_of_service;
-use super::own_room::{reserved_by, room_for};
-use super::promises::has_apps_ahead;
+use crate::capacity::ledger::{available_to, reserved_by};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
 use crate::model::{App, Revision};
@@ -96,11 +95,8 @@ pub fn may_wait_on_unheard_node(view: &ClusterView<'_>, app: AppId) -> bool {
 }
 
 /// Returns whether the app can have `total` on the node, in place of what its replicas there reserve.
-pub(super) fn can_grow_to(view: &ClusterView<'_>, app: AppId, node: NodeId, total: Resources) -> bool {
-    let growth = total - reserved_by(view, app, node);
-    let is_own = view.state.kept.amount(app, node).is_some_and(|kept| total.fits(&kept.total));
-    growth == Resources::default()
-        || (growth.fits(&room_for(view, node, app)) && (is_own || !has_apps_ahead(view, node, app)))
+fn can_grow_to(view: &ClusterView<'_>, app: AppId, node: NodeId, total: Resources) -> bool {
+    (total - reserved_by(view, app, node)).fits(&available_to(view, node, app))
 }
 
 /// Returns whether the newest revision can start on the node of its volumes once the app's replicas have ended. True without volumes.

@@ -10,13 +10,12 @@
 //! A new leader adopts the allowances that agents report. Those of a lost node are released.
 
 use super::start::start_allowed;
+use crate::capacity::ledger::{available_to, list_for_agent};
 use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::App;
 use crate::placement::filters::out_of_service;
-use crate::placement::own_room::list_for_agent;
-use crate::placement::promises::{has_apps_ahead, is_kept_for_others, is_promised};
 use crate::placement::rank::rank;
 use crate::state::allowance::{Allowance, GrantedAllowance};
 use crate::state::node::NodeStatus;
@@ -46,6 +45,9 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
 /// Orders the replicas of up to `most` allowances, and returns how many. Their agents may be using them at this moment, so orders with
 /// new ids could start two replicas for one request.
 pub fn order_replicas(ctx: &mut LeaderContext<'_>, app: AppId, most: u32) -> u32 {
+    if most == 0 {
+        return 0;
+    }
     let view = ctx.view();
     let mut usable: Vec<GrantedAllowance> =
         allowances_of(&view, app).into_iter().filter(|one| may_order(&view, one)).collect();
@@ -73,18 +75,13 @@ fn may_order(view: &ClusterView<'_>, granted: &GrantedAllowance) -> bool {
     let is_good_node = spec.spread.is_none() && !status.is_overloaded(status.load()) && status.distrust() == 0;
     // The agent waits for the image, and a node that has it is faster.
     let image_holder = view.state.images.holders(&spec.image_digest, node).next();
-    // An agent knows kept room, but no promises. An order to another node would start a second replica.
-    let starts_anyway = holds_requests(view, granted)
-        && granted.withdrawn_in.is_none()
-        && !is_kept_for_others(view, node, allowance.app);
     (is_good_node || holds_requests(view, granted))
         && allowance.id.fence == view.state.fence
         && allowance.revision == declared.serving().number
         && image_holder.is_none_or(|first| first == node)
         && view.replicas_on(allowance.app, node) == 0
-        && has_room(view, node, spec)
-        && (starts_anyway || !is_promised(view, node, allowance.app))
-        && !view.state.awaiting_claims.contains_key(&node)
+        && out_of_service(view, node, spec).is_none()
+        && spec.resources.fits(&available_to(view, node, allowance.app))
 }
 
 fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> bool {
@@ -145,9 +142,8 @@ pub fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId) {
         return;
     };
     let reported = status.facts.allowances.clone();
-    let has_standby = status.replicas.values().any(|slot| ctx.state.replicas.at(*slot).standby.is_some());
-    if !reported.is_empty() || has_standby {
-        // The answer also withdraws those that are not valid any more. A restarted agent waits for its list of kept room.
+    if !reported.is_empty() {
+        // The answer withdraws those that are not valid any more.
         ctx.state.allowance_changes.insert(node);
     }
     for allowance in reported {
@@ -173,11 +169,17 @@ pub fn release_all(ctx: &mut LeaderContext<'_>, node: NodeId) {
     ids.into_iter().for_each(|id| ctx.state.release_allowance(node, id));
 }
 
-/// Sends each agent whose allowances or kept room changed in this step both lists.
+/// Sends each agent whose allowances or bookings changed in this step both lists.
 pub fn send(ctx: &mut LeaderContext<'_>) {
     let fence = ctx.state.fence;
+    for node in std::mem::take(&mut ctx.state.bookings.changed) {
+        let session = ctx.state.node(node).and_then(NodeStatus::live_session);
+        if session.is_some_and(|session| session.bookings != list_for_agent(&ctx.view(), node)) {
+            ctx.state.allowance_changes.insert(node);
+        }
+    }
     for node in std::mem::take(&mut ctx.state.allowance_changes) {
-        let kept = list_for_agent(&ctx.view(), node);
+        let bookings = list_for_agent(&ctx.view(), node);
         let Some(status) = ctx.state.node_mut(node) else {
             continue;
         };
@@ -187,9 +189,9 @@ pub fn send(ctx: &mut LeaderContext<'_>) {
             continue;
         };
         session.allowances_version += 1;
-        session.kept.clone_from(&kept);
+        session.bookings.clone_from(&bookings);
         let (session, version) = (session.id, session.allowances_version);
-        ctx.effects.push(Effect::Allowances { node, session, fence, version, allowances, kept });
+        ctx.effects.push(Effect::Allowances { node, session, fence, version, allowances, bookings });
     }
 }
 
@@ -228,7 +230,6 @@ fn nodes_to_allow(view: &ClusterView<'_>, app: AppId) -> Vec<NodeId> {
         out_of_service(view, *node, spec).is_none()
             && view.state.node(*node).is_some_and(|status| spec.resources.fits(&status.facts.capacity))
             && !is_other_node_better(*node)
-            && (has_allowance(*node) || !has_apps_ahead(view, *node, app))
             && !status.backoff.is_full(*node, view.now)
             && status.backoff.distrust(*node, view.now) == 0
     };

@@ -6,7 +6,6 @@
 use bellows_types::Timestamp;
 use bellows_types::app::RunOptions;
 
-use super::replica_plan::{PlanInput, ReplicaPlan};
 use super::runs::{may_start_runs, new_run, propose};
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::App;
@@ -109,13 +108,4 @@ fn may_run_other_revision(view: &ClusterView<'_>, declared: &App) -> bool {
                     && one.reachability != Reachability::Lost
                     && !declared.serving().runs_like(one.revision)
             }))
-}
-
-/// Takes the starts out of a plan that have to wait. Old replicas end at once if these wait only for them, and otherwise stay.
-pub fn restrict(view: &ClusterView<'_>, declared: &App, input: &PlanInput, plan: ReplicaPlan) -> ReplicaPlan {
-    if !blocks_starts(view, declared) {
-        return plan;
-    }
-    let stays = if declared.is_serving_revision_waiting() { input.wanted } else { 0 };
-    ReplicaPlan { start: 0, replace: 0, retire_outdated: input.observed.outdated.saturating_sub(stays), ..plan }
 }

@@ -1,15 +1,14 @@
 //! Makes room for a new revision on a full cluster.
 
-use super::reclaim::is_start_hopeless;
 use super::retire::{is_retirable, may_retire, retire};
+use super::start::with_request;
 use super::victims::retirement_rank;
+use crate::capacity::ranks::is_start_hopeless;
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
-use crate::model::Revision;
-use crate::placement::classes::take_class;
-use crate::placement::filters::{PlacementRequest, exceeds_max_per_node, fits_instead};
+use crate::model::{App, Revision};
+use crate::placement::filters::{PlacementRequest, exceeds_max_per_node, fits_instead, has_reached_max_per_node};
 use crate::placement::measured::{UnusedMemoryFilter, placed_spec};
-use crate::placement::spread::SpreadState;
 use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use bellows_types::reason::{ROOM, Reason};
@@ -107,6 +106,25 @@ pub fn evict_standby_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
 }
 
+/// Retires a test replica that has crashed or hangs, if `max_per_node` keeps the working revision from queued requests.
+pub fn evict_failed_trial(ctx: &mut LeaderContext<'_>, declared: &App) {
+    let (view, app) = (ctx.view(), declared.id);
+    let Some(status) = view.state.apps.get(&app).filter(|status| status.counts.trial > 0) else { return };
+    if status.requests.held == 0 || status.counts.staying() > 0 || status.unplaced.is_none() {
+        return;
+    }
+    let is_in_the_way = |replica: &Replica| {
+        replica.role == ReplicaRole::Trial
+            && is_failing(&view, replica)
+            && has_reached_max_per_node(&view, app, replica.node, &declared.serving().spec)
+    };
+    let found = view.replicas_of(app).find(|(_, replica)| is_in_the_way(replica));
+    if let Some((slot, _)) = found {
+        let text = "queued requests need its place for the working revision; its revision is tested again later";
+        retire(ctx, slot, RetirementCause::Outdated, Reason::new(ROOM, text), None);
+    }
+}
+
 type VictimFilter = fn(&ClusterView<'_>, &Replica) -> bool;
 
 /// Returns the replica with the lowest cost on a node where a replica of `revision` would fit instead.
@@ -118,26 +136,16 @@ fn find_victim(
     may_go: VictimFilter,
 ) -> Option<ReplicaSlot> {
     let spec = &*placed_spec(&ctx.view(), app, revision);
-    let mut classes = std::mem::take(&mut ctx.state.classes);
-    let view = ctx.view();
-    let class = take_class(&mut classes, &view, (app, spec), false);
-    let spread = SpreadState::of(&view, app, spec, &class.class, false);
-    let request = PlacementRequest::new(&view, app, spec, spread, role == ReplicaRole::Current);
-    let as_declared = PlacementRequest::new(&view, app, &revision.spec, request.spread.clone(), request.trial);
-    let overcommit = UnusedMemoryFilter::for_overcommit(&view, app, revision);
-    let fits = |old: &Replica| {
-        let is_unused = overcommit.is_some_and(|filter| filter.fits(&view, old.node, spec));
-        fits_instead(&view, old, if is_unused { &as_declared } else { &request }, &class.class)
-    };
-    let victim = view
-        .replicas_of(app)
-        .filter(|(_, replica)| replica.role == role && may_go(&view, replica))
-        .filter(|(_, replica)| fits(replica))
-        .map(|(slot, replica)| (retirement_rank(&view, replica), slot))
-        .min();
-    class.put_back(&mut classes);
-    ctx.state.classes = classes;
-    victim.map(|(_, slot)| slot)
+    with_request(ctx, app, spec, role == ReplicaRole::Current, |view, request, class| {
+        let as_declared = PlacementRequest::new(view, app, &revision.spec, request.spread.clone(), request.trial);
+        let overcommit = UnusedMemoryFilter::for_overcommit(view, app, revision);
+        let fits = |old: &Replica| {
+            let is_unused = overcommit.is_some_and(|filter| filter.fits(view, old.node, spec));
+            fits_instead(view, old, if is_unused { &as_declared } else { request }, &class.class)
+        };
+        let candidates = view.replicas_of(app).filter(|(_, one)| one.role == role && may_go(view, one) && fits(one));
+        candidates.min_by_key(|(_, replica)| retirement_rank(view, replica)).map(|(slot, _)| slot)
+    })
 }
 
 fn evict(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, revision: &Revision) {

@@ -93,13 +93,12 @@ pub fn note_loss(ctx: &mut LeaderContext<'_>) {
 
 /// Returns how many replacements may start now. The app is planned again when more may.
 pub fn grant_replacements(ctx: &mut LeaderContext<'_>, app: AppId, requested: u32) -> u32 {
-    // Replicas have been ended for these. If they waited, the apps of those would take the room again.
-    let awaited = ctx.state.apps.get(&app).filter(|_| ctx.state.awaiting_room.contains(&app));
-    let awaited = awaited.and_then(|status| status.unplaced.as_ref()).map_or(0, |unplaced| unplaced.count);
-    let limiter = &mut ctx.state.replacement_limiter;
-    if requested == 0 || ctx.now >= limiter.active_until {
+    if requested == 0 || ctx.now >= ctx.state.replacement_limiter.active_until {
         return requested;
     }
+    // Replicas have been stopped for these, so they start in any case.
+    let awaited = ctx.state.bookings.replicas_of(app);
+    let limiter = &mut ctx.state.replacement_limiter;
     let second = ctx.now.0 / 1_000;
     if limiter.second != second {
         (limiter.second, limiter.granted) = (second, 0);

@@ -2,13 +2,14 @@
 
 use std::cmp::Reverse;
 
+use crate::capacity::ledger::is_pledged;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::{EventKind, OrderAction};
 use crate::ids::{AppId, NodeId};
 use crate::input::{Activity, Lifecycle};
 use crate::model::command::NodeState;
 use crate::plan::victims::{spread_domain, spread_of, victims};
-use crate::plan::{reclaim, standby, trial, workers};
+use crate::plan::{standby, trial, workers};
 use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::replica::{
     OwnershipStatus, Reachability, Replica, ReplicaRole, ReplicaSlot, Retirement, RetirementCause, RetirementStage,
@@ -178,11 +179,9 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut Optio
     let deadline = workers::deadline(&ctx.view(), replica, retirement);
     let app = replica.app;
     if deadline > retirement.deadline && ctx.now >= retirement.deadline {
-        let cause = current_cause(&ctx.view(), replica, retirement);
         // One timer at a time, although the deadline moves with each report.
         ctx.state.change(slot, |replica| {
             if let Some(retirement) = &mut replica.retirement {
-                retirement.cause = cause;
                 retirement.deadline = deadline;
             }
         });
@@ -209,16 +208,6 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut Optio
             swap_for_idle(ctx, slot, idle_ones);
             stop_busy_worker(ctx, slot);
         }
-    }
-}
-
-/// Returns `Surplus` for a preempted replica that no app waits for any more, so that its own app can use it again.
-fn current_cause(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> RetirementCause {
-    let is_awaited = view.state.promised.on(replica.node).next().is_some();
-    if !is_awaited && workers::outlasts_preemption(view, replica, retirement) {
-        RetirementCause::Surplus
-    } else {
-        retirement.cause
     }
 }
 
@@ -307,6 +296,13 @@ fn park(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     });
 }
 
+/// Stops a retiring replica without waiting for its requests.
+pub fn stop_now(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    let now = ctx.now;
+    ctx.state.change(slot, |replica| replica.retirement.iter_mut().for_each(|retirement| retirement.deadline = now));
+    stop_at_deadline(ctx, slot);
+}
+
 fn stop_at_deadline(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let replica = ctx.state.replicas.at(slot);
     let (id, node, app) = (replica.id, replica.node, replica.app);
@@ -339,7 +335,7 @@ fn swap_for_idle(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut
     if !surplus
         || is_useless
         || replica.is_standby()
-        || reclaim::is_yielding(&view, replica)
+        || has_lost_capacity(&view, replica)
         || replica.role != ReplicaRole::Current
     {
         return;
@@ -373,10 +369,7 @@ pub fn unparkable(view: &ClusterView<'_>, app: AppId) -> u32 {
 
 fn may_unpark(view: &ClusterView<'_>, slot: ReplicaSlot) -> bool {
     let replica = view.state.replicas.at(slot);
-    let early = |one: &Retirement| {
-        !matches!(one.cause, RetirementCause::AppRemoved | RetirementCause::Preempted)
-            && one.stage <= RetirementStage::Parked
-    };
+    let early = |one: &Retirement| one.cause != RetirementCause::AppRemoved && one.stage <= RetirementStage::Parked;
     let is_for_trial = |one: &Retirement| {
         one.cause == RetirementCause::Outdated
             && view.state.apps.get(&replica.app).is_some_and(|status| status.trial.replaces_one)
@@ -386,7 +379,13 @@ fn may_unpark(view: &ClusterView<'_>, slot: ReplicaSlot) -> bool {
         && replica.observed.lifecycle < Lifecycle::Stopping
         && replica.retirement.as_deref().is_some_and(|one| early(one) && !is_for_trial(one))
         && replica.is_awake()
-        && !reclaim::is_yielding(view, replica)
+        && !has_lost_capacity(view, replica)
+}
+
+/// Returns whether a replica's capacity is booked, or its CPU is borrowed.
+fn has_lost_capacity(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let is_overbooked = view.state.node(replica.node).is_some_and(|node| node.reserved.cpu > node.facts.capacity.cpu);
+    is_pledged(view, replica) || (is_overbooked && replica.is_retiring_for_room())
 }
 
 /// Unparks up to `count` replicas, the oldest first, and returns how many.

@@ -3,7 +3,7 @@
 use bellows_types::app::Scale;
 use bellows_types::{AppSpec, Millis, Reason};
 
-use super::postpone_for_newer_data;
+use super::service::postpone_for_newer_data;
 use crate::admission::ports::split_taken_routes;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;

@@ -7,29 +7,27 @@ use std::cmp::Reverse;
 
 use super::eviction::evict_standby_for_trial;
 use super::retire::{is_retirable, retire};
-use super::start::start_replicas;
+use super::start::{may_start_on_borrowed_cpu, start_replicas};
+use crate::capacity::ledger::{available_to, is_pledged};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::{EventKind, OrderAction};
-use crate::ids::AppId;
+use crate::ids::{AppId, NodeId};
 use crate::input::Activity;
 use crate::model::App;
 use crate::placement::measured::{has_outgrown_node, placed_resources};
-use crate::placement::own_room::room_for;
 use crate::state::placement::StartReason;
 use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use crate::state::standby::ReplicaStandby;
 use bellows_types::app::{StandbyMode, StandbyTerms};
-use bellows_types::capability::STANDBY;
-use bellows_types::reason::{ROOM, Reason, SCALE_DOWN};
+use bellows_types::capability::{RANKS, STANDBY};
+use bellows_types::reason::{BORROWED_CPU, ROOM, Reason, SCALE_DOWN};
 use bellows_types::report::{StandbyReport, StandbyState};
-use bellows_types::units::Millis;
+use bellows_types::units::{Millis, Resources};
 
 /// A background start would compete with the first requests of a wake for the disk and the CPU.
 pub const REFILL_AFTER_WAKE: Millis = Millis(2_000);
 /// After a standby replica gave up its room, a new one would probably have to do the same.
 pub const REFILL_AFTER_EVICTION: Millis = Millis(30_000);
-/// After a replica has gone into standby for another app, its own app's policy leaves the room to that one for at most this long.
-const YIELD_TIME: Millis = Millis(10_000);
 /// Room appears whenever another background start is swapped out.
 const REFILL_RETRY: Millis = Millis(1_000);
 
@@ -97,10 +95,18 @@ pub(super) fn terms(view: &ClusterView<'_>, declared: &App) -> StandbyTerms {
     StandbyTerms { may_yield: terms.may_yield && view.bounds(declared).is_some_and(|bounds| bounds.min == 0), ..terms }
 }
 
+/// Returns the terms as the node's agent will report them.
+fn terms_on(view: &ClusterView<'_>, declared: &App, node: NodeId) -> StandbyTerms {
+    let terms = terms(view, declared);
+    let knows_priority = view.state.node(node).is_some_and(|status| status.facts.has(RANKS));
+    if knows_priority { terms } else { StandbyTerms { priority: 0, ..terms } }
+}
+
 /// Orders `Wake` for the state `Awake` and `Standby` for the others, and assumes that state until the agent reports.
 pub(super) fn order(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, state: StandbyState, reason: Reason) -> bool {
     let replica = ctx.state.replicas.at(slot);
-    let Some(terms) = ctx.model.apps.get(&replica.app).map(|declared| terms(&ctx.view(), declared)) else {
+    let Some(terms) = ctx.model.apps.get(&replica.app).map(|declared| terms_on(&ctx.view(), declared, replica.node))
+    else {
         return false;
     };
     let is_wake = matches!(state, StandbyState::Awake | StandbyState::WaitingForRoom);
@@ -128,11 +134,9 @@ pub fn wake(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) -> u32 {
     let least =
         view.model.apps.get(&app).and_then(|declared| view.bounds(declared)).map_or(u32::MAX, |bounds| bounds.min);
     let is_urgent = status.requests.held > 0 || status.counts.current < least;
-    let is_awaited = view.state.awaiting_room.iter().any(|other| *other != app);
-    if !is_urgent && is_awaited && view.now < status.standby.yields_until {
-        return 0;
-    }
-    let candidates = ranked(&view, app).into_iter().filter(|(_, replica)| !replica.has_delayed_wake());
+    let is_available =
+        |replica: &Replica| !is_pledged(&view, replica) && (!replica.has_delayed_wake() || borrows_cpu(&view, replica));
+    let candidates = ranked(&view, app).into_iter().filter(|(_, replica)| is_available(replica));
     let candidates: Vec<ReplicaSlot> = candidates.map(|(slot, _)| slot).collect();
     let mut woken = 0;
     for may_take_room in [false, true].into_iter().take(1 + usize::from(is_urgent)) {
@@ -146,16 +150,27 @@ pub fn wake(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) -> u32 {
     woken
 }
 
-fn has_room_to_wake(view: &ClusterView<'_>, replica: &Replica) -> bool {
+fn lacking_for_wake(view: &ClusterView<'_>, replica: &Replica) -> Resources {
     let needed = replica.standby.as_ref().map(|standby| standby.report.needed_to_wake).unwrap_or_default();
-    needed.fits(&room_for(view, replica.node, replica.app))
+    needed - available_to(view, replica.node, replica.app)
+}
+
+fn has_room_to_wake(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    lacking_for_wake(view, replica) == Resources::default()
+}
+
+fn borrows_cpu(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let reported = replica.standby.as_ref().filter(|_| replica.has_delayed_wake()).map(|one| one.report.shortage);
+    let lacking = reported.unwrap_or_else(|| lacking_for_wake(view, replica));
+    lacking.cpu.0 > 0 && may_start_on_borrowed_cpu(view, replica.app, replica.node, lacking)
 }
 
 fn wake_one(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) -> bool {
     let replica = ctx.state.replicas.at(slot);
     let (app, subject) = (replica.app, EventSubject::replica(replica.app, replica.id, replica.node));
     let state = if has_room_to_wake(&ctx.view(), replica) { StandbyState::Awake } else { StandbyState::WaitingForRoom };
-    let reason = Reason::new("woken", format!("{} wanted; it leaves standby", ctx.view().wanted(app)));
+    let code = if borrows_cpu(&ctx.view(), replica) { BORROWED_CPU } else { "woken" };
+    let reason = Reason::new(code, format!("{} wanted; it leaves standby", ctx.view().wanted(app)));
     let is_ordered = order(ctx, slot, state, reason.clone());
     if is_ordered {
         ctx.emit(EventKind::Unparked, subject, reason);
@@ -170,20 +185,13 @@ pub fn is_only_replica_delayed(view: &ClusterView<'_>, app: AppId) -> bool {
     stops_first && reachable(view, app).any(|(_, replica)| replica.has_delayed_wake())
 }
 
-/// Returns how many starts may follow the wakes, of `requested`.
-pub fn limit_starts(view: &ClusterView<'_>, app: AppId, requested: u32) -> u32 {
-    let (Some(declared), Some(status)) = (view.model.apps.get(&app), view.state.apps.get(&app)) else {
-        return requested;
-    };
-    if status.counts.standby == 0 || requested == 0 {
-        return requested;
-    }
-    if declared.stops_first() {
-        return 0;
-    }
+/// Returns whether the app's standby replicas rule out a cold start.
+pub fn replaces_cold_start(view: &ClusterView<'_>, declared: &App) -> bool {
+    let app = declared.id;
+    let Some(status) = view.state.apps.get(&app).filter(|status| status.counts.standby > 0) else { return false };
     // An unused app needs no cold start beside a replica that its next request wakes.
     let is_unused = view.wanted(app) == 1 && status.requests.held == 0 && terms(view, declared).may_yield;
-    if is_unused && reachable(view, app).any(|(_, replica)| replica.is_wakeable()) { 0 } else { requested }
+    declared.stops_first() || (is_unused && reachable(view, app).any(|(_, replica)| replica.is_wakeable()))
 }
 
 /// Puts a surplus replica into standby instead of stopping it, if there is a place for it. Returns whether it did.
@@ -206,13 +214,9 @@ pub fn take_in(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, is_due: bool) -> 
     let subject = EventSubject::replica(app, replica.id, replica.node);
     let state = if observed.ready { StandbyState::SwappingOut } else { StandbyState::Starting };
     let reason = Reason::new("standby", "it is not needed now, and is kept in standby");
-    let yields_until = replica.is_retiring_for_room().then(|| ctx.now + YIELD_TIME);
     let is_ordered = order(ctx, slot, state, reason.clone());
     if is_ordered {
         ctx.emit(EventKind::Parked, subject, reason);
-        if let Some((status, until)) = ctx.state.apps.get_mut(&app).zip(yields_until) {
-            status.standby.yields_until = until;
-        }
     }
     is_ordered
 }
@@ -267,11 +271,11 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
     evict_standby_for_trial(ctx, app);
     retire_extra(ctx, declared);
-    let terms = terms(&ctx.view(), declared);
-    let stale =
-        reachable(&ctx.view(), app).filter_map(|(slot, replica)| Some((slot, &replica.standby.as_ref()?.report)));
-    let stale: Vec<_> =
-        stale.filter(|(_, report)| report.terms != terms).map(|(slot, report)| (slot, report.state)).collect();
+    let stale = |(slot, replica): (ReplicaSlot, &Replica)| {
+        let report = &replica.standby.as_ref()?.report;
+        (report.terms != terms_on(&ctx.view(), declared, replica.node)).then_some((slot, report.state))
+    };
+    let stale: Vec<_> = reachable(&ctx.view(), app).filter_map(stale).collect();
     for (slot, state) in stale {
         order(ctx, slot, state, Reason::new("standby", "the app's standby settings have changed"));
     }
@@ -346,10 +350,8 @@ fn refill(ctx: &mut LeaderContext<'_>, declared: &App) {
     if missing > 0 && (!is_due || refill_obstacle(&view, declared).is_some()) {
         return;
     }
-    // Room that is being freed is promised to other apps.
-    let count = if view.state.awaiting_room.is_disjoint(&view.state.unplaced) { missing } else { 0 };
     let lacks_volume = missing > 0 && view.volume_obstacle(app, &declared.serving().spec).is_some();
-    let is_short = start_replicas(ctx, app, count, StartReason::Standby) < missing;
+    let is_short = start_replicas(ctx, app, missing, StartReason::Standby) < missing;
     if is_short {
         postpone_refill(ctx, app, REFILL_RETRY);
     }

@@ -1,12 +1,15 @@
 //! Starts replicas and reports those that no node can take.
 
+use std::collections::BTreeSet;
+
+use crate::capacity::ledger::{NodeLedger, available_to, has_booked};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::model::Revision;
 use crate::placement::choose::choose;
-use crate::placement::classes::take_class;
-use crate::placement::filters::PlacementRequest;
+use crate::placement::classes::{ClassOf, take_class};
+use crate::placement::filters::{PlacementRequest, lacks_only_room};
 use crate::placement::measured::{
     UnusedMemoryFilter, placed_resources, placed_spec, reservation_up_to, start_memory, unmeasured_reservation,
 };
@@ -16,12 +19,14 @@ use crate::placement::spread::SpreadState;
 use crate::placement::succession;
 use crate::state::allowance::{Allowance, GrantedAllowance};
 use crate::state::app::Unplaced;
+use crate::state::bookings::BookingPurpose;
 use crate::state::outbox::PendingOrder;
 use crate::state::placement::{PlacementDecision, StartReason};
 use crate::state::rejections::Rejections;
 use crate::state::replica::{ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaRole};
+use bellows_types::capability::RANKS;
 use bellows_types::report::StandbyState;
-use bellows_types::{AppSpec, Reason};
+use bellows_types::{AppSpec, Reason, Resources};
 
 /// Below this cost a search is always cheaper than a class of its own.
 const CHEAP_SEARCH: u64 = 64;
@@ -40,7 +45,10 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
     let unused_memory =
         (reason == StartReason::Standby).then(|| UnusedMemoryFilter::for_background(&view, app, revision));
     let batch = StartBatch { app, revision, spec, unused_memory, count, reason };
-    let placed = start_batch(ctx, batch);
+    let mut placed = start_batch(ctx, batch);
+    if placed < count && reason != StartReason::Standby && ctx.state.bookings.has_app(app) {
+        placed += start_booked(ctx, StartBatch { count: count - placed, ..batch });
+    }
     if placed > 0 || !may_overcommit(&ctx.view(), app, reason) {
         return placed;
     }
@@ -104,6 +112,79 @@ fn start_batch(ctx: &mut LeaderContext<'_>, batch: StartBatch<'_>) -> u32 {
     placed
 }
 
+/// Starts replicas in the bookings whose capacity has become free.
+fn start_booked(ctx: &mut LeaderContext<'_>, batch: StartBatch<'_>) -> u32 {
+    let nodes: BTreeSet<NodeId> = ctx.state.bookings.of_app(batch.app).map(|(id, _)| id.node).collect();
+    let mut placed = 0;
+    for node in nodes {
+        while placed < batch.count && start_one_booked(ctx, batch, node) {
+            placed += 1;
+        }
+    }
+    placed
+}
+
+fn start_one_booked(ctx: &mut LeaderContext<'_>, batch: StartBatch<'_>, node: NodeId) -> bool {
+    let StartBatch { app, revision, spec, reason, .. } = batch;
+    let (view, is_trial) = (ctx.view(), reason == StartReason::Trial);
+    // This test spares the ledger while the sources are still there.
+    let unreserved = view.state.node(node).map(|status| status.facts.capacity - status.reserved);
+    if unreserved.is_none_or(|unreserved| spec.resources.memory > unreserved.memory) || !has_booked(&view, app, node) {
+        return false;
+    }
+    let lacking = spec.resources - available_to(&view, node, app);
+    let reason = match lacking == Resources::default() {
+        true => reason,
+        false if !is_trial && may_start_on_borrowed_cpu(&view, app, node, lacking) => StartReason::BorrowedCpu,
+        false => return false,
+    };
+    let suits = with_request(ctx, app, spec, is_trial, |view, request, class| {
+        !request.delayed_wakes.contains_key(&node) && lacks_only_room(view, node, request, &class.class)
+    });
+    if suits {
+        use_booking(ctx, app, node);
+    }
+    suits && start_revision_on(ctx, (app, revision), None, node, reason)
+}
+
+/// Cancels the app's booking on a node that holds the most. One beside a volume shrinks when the app is planned.
+fn use_booking(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId) {
+    let ledger = NodeLedger::of(&ctx.view(), node);
+    let own = ctx.state.bookings.on(node).filter(|(_, one)| one.app == app && one.purpose != BookingPurpose::Volume);
+    if let Some(id) = own.map(|(id, _)| id).max_by_key(|id| ledger.shares[id].held.memory) {
+        ctx.state.cancel_booking(id);
+    }
+}
+
+/// Returns whether requests wait for the app's first replica.
+pub fn may_borrow_cpu(view: &ClusterView<'_>, app: AppId) -> bool {
+    view.state.apps.get(&app).is_some_and(|status| status.requests.held > 0 && status.counts.staying() == 0)
+}
+
+/// Returns whether a replica for which the app has a booking on the node may start or wake despite what is `lacking`.
+pub fn may_start_on_borrowed_cpu(view: &ClusterView<'_>, app: AppId, node: NodeId, lacking: Resources) -> bool {
+    let can_lend = view.state.node(node).is_some_and(|status| status.facts.has(RANKS));
+    lacking.memory.0 == 0 && can_lend && has_booked(view, app, node) && may_borrow_cpu(view, app)
+}
+
+/// Calls `decide` with the filters for one more replica of an app.
+pub fn with_request<T>(
+    ctx: &mut LeaderContext<'_>,
+    app: AppId,
+    spec: &AppSpec,
+    is_trial: bool,
+    decide: impl FnOnce(&ClusterView<'_>, &PlacementRequest<'_>, &ClassOf<'_>) -> T,
+) -> T {
+    let mut classes = std::mem::take(&mut ctx.state.classes);
+    let view = ctx.view();
+    let class = take_class(&mut classes, &view, (app, spec), false);
+    let spread = SpreadState::of(&view, app, spec, &class.class, false);
+    let result = decide(&view, &PlacementRequest::new(&view, app, spec, spread, is_trial), &class);
+    class.put_back(&mut classes);
+    ctx.state.classes = classes;
+    result
+}
+
 /// Orders the replica of an allowance. The agent starts it once, whether or not it has used the allowance already.
 pub fn start_allowed(ctx: &mut LeaderContext<'_>, granted: GrantedAllowance) -> bool {
     let Allowance { id, app, .. } = granted.allowance;
@@ -112,9 +193,20 @@ pub fn start_allowed(ctx: &mut LeaderContext<'_>, granted: GrantedAllowance) -> 
 
 /// Orders a replica of the serving revision on a node that the caller has chosen.
 pub fn start_on(ctx: &mut LeaderContext<'_>, (id, app): (ReplicaId, AppId), node: NodeId, reason: StartReason) -> bool {
-    let (Some(declared), Some(status)) = (ctx.model.apps.get(&app), ctx.state.node(node)) else {
-        return false;
-    };
+    let Some(declared) = ctx.model.apps.get(&app) else { return false };
+    start_revision_on(ctx, (app, declared.serving()), Some(id), node, reason)
+}
+
+/// Without `id`, the replica gets a new one.
+fn start_revision_on(
+    ctx: &mut LeaderContext<'_>,
+    (app, revision): (AppId, &Revision),
+    id: Option<ReplicaId>,
+    node: NodeId,
+    reason: StartReason,
+) -> bool {
+    let id = id.unwrap_or_else(|| ctx.state.next_replica_id());
+    let Some(status) = ctx.state.node(node) else { return false };
     let decision = PlacementDecision {
         rank: rank(&ctx.view(), node, ctx.view().staying_on(app, node), 0),
         reason,
@@ -124,7 +216,7 @@ pub fn start_on(ctx: &mut LeaderContext<'_>, (id, app): (ReplicaId, AppId), node
         runner_up: None,
         is_runner_up_overloaded: false,
     };
-    let started = start(ctx, (id, app), declared.serving(), decision);
+    let started = start(ctx, (id, app), revision, decision);
     report_placed(ctx, app, 1, started.map(|id| (id, node)));
     started.is_some()
 }
@@ -246,8 +338,8 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     let is_new = before.as_ref().is_none_or(|before| before.text != text);
     let since = before.map_or(ctx.now, |before| before.since);
     status.unplaced = Some(Unplaced { count: missing, trial, since, rejected_nodes, text: text.clone(), rejections });
-    if ctx.state.unplaced.insert(app) && ctx.state.unplaced.len() == 1 {
-        ctx.state.next_reclaim = ctx.now;
+    if ctx.state.unplaced.insert(app) {
+        ctx.state.next_booking_pass = ctx.now;
     }
     if is_new {
         ctx.state.waiting_reason_changed(app);

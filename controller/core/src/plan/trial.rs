@@ -74,7 +74,7 @@ pub fn plan_despite_missing(ctx: &mut LeaderContext<'_>, app: AppId) {
         && !view.is_paused(declared)
         && status.counts.trial == 0
         && !status.trial.backoff.delay.is_pending(view.now);
-    let is_room_coming = view.state.awaiting_room.contains(&app) || view.may_miss_replicas();
+    let is_room_coming = view.state.bookings.replicas_of(app) > 0 || view.may_miss_replicas();
     let is_due = is_waiting && !is_room_coming && view.now >= missing.since + WAIT_FOR_MISSING;
     if is_due && start_replicas(ctx, app, 1, StartReason::Trial) == 0 {
         evict_for_trial(ctx, app);

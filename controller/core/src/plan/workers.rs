@@ -5,8 +5,8 @@ use bellows_types::capability::STOP_AFTER_JOB;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
-use super::reclaim::may_be_cut;
 use super::retire::drain_deadline;
+use crate::capacity::ranks::AppRanks;
 use crate::context::ClusterView;
 use crate::effect::OrderAction;
 use crate::ids::AppId;
@@ -17,8 +17,9 @@ use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, Retirement, R
 const SHORT_GRACE: Millis = Millis(45_000);
 /// A worker whose checks declare no start time has this long to pass them.
 const USUAL_START: Millis = Millis(10_000);
-/// The leader drains a pool's server only to save its cost, so jobs and open requests get at least this long.
-const SHORTEST_DRAIN_FOR_POOL: Millis = Millis(3_600_000);
+/// Jobs and open requests get at least this long when the leader stops a replica only to save a pool's server, or for
+/// an app that may not cut work.
+const UNHURRIED_DRAIN: Millis = Millis(3_600_000);
 
 pub fn is_worker(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let was_worker = || view.state.apps.get(&replica.app).is_some_and(|status| status.is_worker);
@@ -66,7 +67,7 @@ pub fn drain_time(view: &ClusterView<'_>, replica: &Replica) -> Millis {
         return declared.min(Millis(app.current.spec.traffic.hold.time.0 / 4));
     }
     let is_unhurried = view.model.is_drained_by_pool(replica.node) && is_worker(view, replica);
-    if is_unhurried { declared.max(SHORTEST_DRAIN_FOR_POOL) } else { declared }
+    if is_unhurried { declared.max(UNHURRIED_DRAIN) } else { declared }
 }
 
 /// Returns whether a drain ends workers of the app within the time that they have for a job. Each of them needs its stop signal soon,
@@ -178,14 +179,33 @@ pub fn is_overtaken_by_release(view: &ClusterView<'_>, replica: &Replica, retire
         && drain_deadline(view, replica.node).is_none()
 }
 
+/// Returns whether an app that needs capacity may cut the work of another one: for a higher priority, or for its `min`.
+pub fn may_cut(view: &ClusterView<'_>, app: AppId, victim: AppId) -> bool {
+    let ranks = AppRanks::of(view, app);
+    let current = view.state.apps.get(&app).map_or(0, |status| status.counts.current);
+    ranks.priority > view.priority(victim) || current < ranks.min
+}
+
+fn may_be_cut(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let mut bookings = view.state.bookings.waiting_for(replica.node, replica.id);
+    bookings.any(|booking| booking.app != replica.app && may_cut(view, booking.app, replica.app))
+}
+
+/// Returns the deadline of a replica whose work must not be cut. The leader postpones other deadlines while a replica
+/// is busy, but it cannot postpone one that it has sent to the agent or that is due at once.
+pub fn uncut_deadline(view: &ClusterView<'_>, replica: &Replica) -> Timestamp {
+    let declared = drain_time(view, replica);
+    let is_final = is_worker(view, replica) || declared == Millis(0);
+    view.now + if is_final { declared.max(UNHURRIED_DRAIN) } else { declared }
+}
+
 /// Returns whether a preempted replica runs past its deadline, because no higher priority and no minimum waits for it.
-pub fn outlasts_preemption(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
+fn outlasts_preemption(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
     retirement.cause == RetirementCause::Preempted
         && retirement.stage != RetirementStage::Stopping
         && view.now >= retirement.deadline
         && replica.role == ReplicaRole::Current
         && replica.ownership == OwnershipStatus::Declared
-        && !may_be_cut(view, replica)
 }
 
 /// Returns when a busy replica is stopped. For the autoscaler, the time starts again while the replica holds its busy
@@ -194,6 +214,9 @@ pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retireme
     let observed = &replica.observed;
     let is_busy = matches!(observed.activity, Activity::Busy { .. });
     let is_moved = is_only_moved(view, replica, retirement);
+    if may_be_cut(view, replica) {
+        return retirement.deadline;
+    }
     let is_protected = observed.busy_mark || (is_busy && (is_moved || replica.is_retiring_for_room()));
     let marked_at =
         if is_protected { Some(view.now) } else { Some(observed.marked_at).filter(|at| *at > Timestamp(0)) };
@@ -204,7 +227,7 @@ pub fn deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retireme
     let is_unhurried =
         observed.requests > 0 && view.model.is_drained_by_pool(replica.node) && is_serving(view, replica);
     let next_report = view.now + view.limits.min_observation;
-    let for_requests = is_unhurried.then(|| next_report.min(retirement.since + SHORTEST_DRAIN_FOR_POOL));
+    let for_requests = is_unhurried.then(|| next_report.min(retirement.since + UNHURRIED_DRAIN));
     let for_preempted = outlasts_preemption(view, replica, retirement).then_some(next_report);
     [extended, for_requests, for_preempted].into_iter().flatten().fold(retirement.deadline, Timestamp::max)
 }

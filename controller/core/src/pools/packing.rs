@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::placement::own_room::kept_on;
 use bellows_types::app::{Spread, WhenFull};
 use bellows_types::pool::{PoolHeadroom, PoolSpec};
 use bellows_types::{AppId, AppSpec, Bytes, CpuMilli, NodeId, Resources};
@@ -11,7 +10,6 @@ use bellows_types::{AppId, AppSpec, Bytes, CpuMilli, NodeId, Resources};
 use super::servers::{ObservedServer, PoolServerState};
 use crate::context::ClusterView;
 use crate::model::command::NodeState;
-use crate::placement::promises::is_promised;
 use crate::state::node::Liveness;
 
 /// Bounds one packing to some tens of milliseconds.
@@ -140,11 +138,7 @@ impl<'a> Packing<'a> {
 
     fn takes(&self, at: usize, app: AppId, spec: &AppSpec, size: Resources) -> bool {
         let (view, bin) = (&self.view, &self.bins[at]);
-        let has_refused = |node| {
-            is_promised(view, node, app)
-                || !(size + kept_on(view, node, app)).fits(&bin.free)
-                || view.state.apps.get(&app).is_some_and(|status| status.backoff.is_full(node, view.now))
-        };
+        let has_refused = |node| view.state.apps.get(&app).is_some_and(|status| status.backoff.is_full(node, view.now));
         size.fits(&bin.free)
             && self.is_eligible(bin, spec)
             && spec.max_per_node.is_none_or(|most| self.count(app, at) < most)

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::Serialize;
 
 use super::backoff::CrashBackoff;
+use super::calls::CallerNeeds;
 use super::crashes::CrashLoopEnd;
 use super::rebalance::AppMoves;
 use super::rejections::Rejections;
@@ -70,6 +71,9 @@ pub struct AppStatus {
     pub uses_last_resorts: Option<bool>,
     /// Present when policies decide the count.
     pub scaling: Option<ScalingState>,
+    /// The apps of its tenant that it usually calls, each with the time of the last call. Time without demand does not count.
+    pub callees: BTreeMap<AppId, Timestamp>,
+    pub callers: CallerNeeds,
     pub backoff: CrashBackoff,
     pub last_crash_loop: Option<CrashLoopEnd>,
     /// The latest replica that has ended crashed without ever being ready.

@@ -10,10 +10,10 @@ use serde::Serialize;
 use super::allowance::GrantedAllowance;
 use super::app::AppStatus;
 use super::backoff::ReplacementRateLimiter;
+use super::bookings::Bookings;
 use super::certificates::CertificatesStatus;
 use super::classes::ClassCache;
 use super::images::ImageLocations;
-use super::kept_room::KeptRoomTable;
 use super::metrics::MetricReaders;
 use super::node::{Liveness, NodeStatus};
 use super::node_changes::NodeChanges;
@@ -21,7 +21,6 @@ use super::node_names::NodeNames;
 use super::operations::OperationsStatus;
 use super::outbox::{PendingOrder, PendingOrders};
 use super::pools::PoolsStatus;
-use super::promises::RoomPromises;
 use super::rebalance::NodeBalance;
 use super::replica::{Replica, ReplicaCounts, ReplicaSlot};
 use super::replica_store::ReplicaStore;
@@ -83,20 +82,13 @@ pub struct ClusterState {
     /// Unplaced replicas may fit now.
     pub room_freed: bool,
     pub unplaced_retried_at: Timestamp,
-    /// From when `plan::reclaim` may run again.
-    pub next_reclaim: Timestamp,
+    /// When `plan::claims` looks again for replicas that can give up their capacity.
+    pub next_booking_pass: Timestamp,
+    /// `plan::claims` does not run before this time. The more work its last pass was, the longer it pauses.
+    pub claims_pause_until: Timestamp,
     /// When a replica was last known to start in the background, and likely to succeed.
     pub background_start_seen_at: Option<Timestamp>,
-    /// Apps for which replicas are ending. Room that is freed goes to them alone, although it may be enough only for smaller apps so far.
-    pub awaiting_room: BTreeSet<AppId>,
-    /// Lists the nodes on which replicas are preempted, or end for a larger one.
-    pub promised: RoomPromises,
-    /// Nodes that have connected while replicas were ending there to make room. Nothing starts there until this time, so that the room
-    /// is promised again first.
-    pub awaiting_claims: BTreeMap<NodeId, Timestamp>,
-    /// Apps with a replica that has just ended, and may be replaced in its own room. They are planned first.
-    pub replacing: BTreeSet<AppId>,
-    pub kept: KeptRoomTable,
+    pub bookings: Bookings,
     pub rebalanced_at: Timestamp,
     pub balance: BTreeMap<NodeId, NodeBalance>,
     #[serde(skip)]
@@ -163,15 +155,12 @@ impl ClusterState {
             unplaced: BTreeSet::new(),
             room_freed: false,
             unplaced_retried_at: now,
-            next_reclaim: now,
+            next_booking_pass: now,
+            claims_pause_until: now,
             background_start_seen_at: None,
-            awaiting_room: BTreeSet::new(),
             rebalanced_at: now,
             balance: BTreeMap::new(),
-            promised: RoomPromises::default(),
-            awaiting_claims: BTreeMap::new(),
-            replacing: BTreeSet::new(),
-            kept: KeptRoomTable::default(),
+            bookings: Bookings::default(),
             node_changes: NodeChanges::default(),
             classes: ClassCache::default(),
             timers: BTreeSet::new(),
@@ -322,6 +311,13 @@ impl ClusterState {
         }
     }
 
+    /// Holds the requests that are queued for an app for longer than usual, because it will get capacity.
+    pub fn hold_requests_longer(&mut self, app: AppId) {
+        if self.apps.get(&app).is_some_and(|status| status.requests.held > 0 && status.counts.ready() == 0) {
+            self.set_holds_longer(app, true);
+        }
+    }
+
     pub fn remove(&mut self, slot: ReplicaSlot) -> Replica {
         let replica = self.replicas.remove(slot);
         let unmeasured = replica.unmeasured(self.measured_after);
@@ -345,7 +341,7 @@ impl ClusterState {
         }
         self.node_load_changed(replica.node);
         self.to_plan.insert(replica.app);
-        self.room_freed = true;
+        self.capacity_freed(replica.node);
         replica
     }
 
@@ -397,7 +393,9 @@ impl ClusterState {
         if let Some(status) = self.node_mut(node).filter(|_| resources != before) {
             status.reserved = status.reserved + resources - before;
             self.node_load_changed(node);
-            self.room_freed |= !before.fits(&resources);
+            if !before.fits(&resources) {
+                self.capacity_freed(node);
+            }
         }
     }
 

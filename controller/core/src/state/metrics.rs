@@ -14,14 +14,6 @@ pub struct MetricReaders {
     /// Apps whose assignment may have to change, or that have none yet.
     pub outdated: BTreeSet<AppId>,
     pub last_version: u64,
-    /// The apps whose first readings a new leader waits for, by rising priority. `None` until it first plans.
-    pub awaited: Option<Vec<(i32, AppId)>>,
-}
-
-impl MetricReaders {
-    pub fn highest_awaited_priority(&self) -> Option<i32> {
-        self.awaited.as_ref()?.last().map(|(priority, _)| *priority)
-    }
 }
 
 #[derive(Clone, Debug, Serialize)]

@@ -33,7 +33,7 @@ pub struct AgentSession {
     /// Version of the allowances sent last.
     pub allowances_version: u64,
     /// Sent last, with the allowances.
-    pub kept: Vec<bellows_types::KeptRoom>,
+    pub bookings: Vec<bellows_types::capacity::AppBooking>,
     /// Sent last.
     pub notice: Option<Box<super::routes::NodeNotice>>,
     pub since: Timestamp,
@@ -66,6 +66,8 @@ pub struct NodeStatus {
     pub batch: u32,
     /// Declared resources of all replicas on it.
     pub reserved: Resources,
+    /// The sizes of all bookings on it.
+    pub booked: Resources,
     /// Expected use of young replicas that `measured` does not show yet.
     pub unmeasured: Resources,
     /// From the last heartbeat.
@@ -108,6 +110,7 @@ impl NodeStatus {
             revision: 0,
             batch: 0,
             reserved: Resources::default(),
+            booked: Resources::default(),
             unmeasured: Resources::default(),
             measured: NodeUsage::default(),
             measured_at: None,
@@ -126,9 +129,9 @@ impl NodeStatus {
         }
     }
 
-    /// Returns the capacity that is not reserved.
+    /// Returns the capacity that is neither reserved nor booked.
     pub fn free(&self) -> Resources {
-        self.facts.capacity - self.reserved
+        self.facts.capacity - self.reserved - self.booked
     }
 
     /// Returns use / capacity of CPU or memory, whichever is larger. Replicas that are not measured yet count as declared.

@@ -52,6 +52,8 @@ pub enum StartReason {
     Standby,
     /// Replaces a replica that rebalancing moves.
     Rebalance,
+    /// The first replica of an app with queued requests, on a node whose CPU is reserved.
+    BorrowedCpu,
 }
 
 /// The chosen node with the figures that decided. `placement::reason` puts it into words.

@@ -24,8 +24,8 @@ pub enum Filter {
     DelayedWake,
     Cpu,
     Memory,
-    /// Replicas are preempted there for another app, or one that is stopped keeps its room.
-    Promised,
+    /// Its unused capacity is booked.
+    Booked,
     MaxPerNode,
     /// It lacks the label of the spread.
     NoSpreadLabel,

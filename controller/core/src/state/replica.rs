@@ -8,7 +8,7 @@ use super::routes::RouteStatus;
 use super::standby::ReplicaStandby;
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::{Activity, ExitStatus, Lifecycle};
-use bellows_types::reason::{ROOM, Reason, TRIAL};
+use bellows_types::reason::{BORROWED_CPU, ROOM, Reason, TRIAL};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 
@@ -53,6 +53,13 @@ pub enum PlacementRecord {
 }
 
 impl PlacementRecord {
+    pub fn borrows_cpu(&self) -> bool {
+        match self {
+            Self::Decided(decision) => decision.reason == StartReason::BorrowedCpu,
+            Self::Reported(reason) => reason.code == BORROWED_CPU,
+        }
+    }
+
     pub fn is_for_trial(&self) -> bool {
         match self {
             Self::Decided(decision) => decision.reason == StartReason::Trial,
@@ -410,6 +417,15 @@ impl ReplicaCounts {
             ..*counts
         };
         strip(self) == strip(other)
+    }
+
+    /// Replicas that serve or are about to, of any revision.
+    pub fn staying(&self) -> u32 {
+        self.current + self.outdated
+    }
+
+    pub fn ready(&self) -> u32 {
+        self.current_ready + self.outdated_ready
     }
 
     /// Replicas that will be gone when the current plan is done.

@@ -42,6 +42,8 @@ pub struct ScalingState {
     pub surplus: u32,
     /// Since when some replica has been starting.
     pub starting_since: Option<Timestamp>,
+    /// When the app last had demand, or its first replica was starting. A new leader assumes that this was just now.
+    pub used_at: Timestamp,
     /// With a memory policy: the least that an idle replica of this revision has used.
     pub idle_memory: Option<(RevisionNumber, Bytes)>,
     pub bounds: ActiveBounds,
@@ -68,9 +70,8 @@ pub struct DemandReading {
     pub filled: u32,
     /// Until a new replica gives its first answer. Zero while that is not measured.
     pub start_time: Millis,
-    /// Its requests get no answers, and it is giving up a replica for another app. Meanwhile the wanted count rises only to this,
-    /// which fits on the other nodes.
-    pub most_while_yielding: Option<u32>,
+    /// See `CallerNeeds::requires_replica`.
+    pub is_required_by_callers: bool,
     /// See `autoscale::overdue_starts`. Each one needs another replica beside it.
     pub overdue_starts: u32,
     /// The wanted count does not fall while there are some.
@@ -104,11 +105,15 @@ pub struct ScalingDemand {
 }
 
 impl DemandReading {
-    /// Returns what the largest policy requires, at least one replica while there are requests, plus the spare ones.
-    pub fn required(&self, spare: u32) -> u32 {
+    /// Returns what the largest policy requires, and at least one replica while there are requests.
+    pub fn required_by_load(&self) -> u32 {
         let largest = self.policies.iter().map(|policy| policy.required).max().unwrap_or(0);
-        let least = u32::from(self.demand.held + self.demand.in_flight > 0 || self.demand.was_used);
-        largest.max(least).saturating_add(spare)
+        largest.max(u32::from(self.demand.held + self.demand.in_flight > 0 || self.demand.was_used))
+    }
+
+    /// Returns what the load or the app's callers require, plus the spare replicas.
+    pub fn required(&self, spare: u32) -> u32 {
+        self.required_by_load().max(self.is_required_by_callers.into()).saturating_add(spare)
     }
 
     /// Applies the bounds. Overdue starts accept no requests, so each adds one replica while any is required.
@@ -120,7 +125,7 @@ impl DemandReading {
 
 impl ScalingState {
     /// Starts with the recorded count, which stands until the history covers the idle grace.
-    pub fn new(wanted: u32, recorded: &CountRecord) -> Self {
+    pub fn new(now: Timestamp, wanted: u32, recorded: &CountRecord) -> Self {
         Self {
             wanted,
             reason: recorded.why.clone(),
@@ -137,6 +142,7 @@ impl ScalingState {
             down: StepLimiter::default(),
             surplus: 0,
             starting_since: None,
+            used_at: now,
             idle_memory: None,
             bounds: ActiveBounds::default(),
             max_shortage: None,

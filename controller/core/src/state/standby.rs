@@ -32,8 +32,6 @@ pub struct AppStandby {
     pub refill_at: Timestamp,
     /// After crashes in standby. It delays only starts in the background.
     pub crash_delay: CrashDelay,
-    /// A replica has gone into standby because another app needs its room. Until this time, only requests and `policy.min` take it back.
-    pub yields_until: Timestamp,
     /// The latest background start found no node, and not because of a volume.
     pub lacks_room: bool,
     /// At that time, other starts in the background were about to free their room.

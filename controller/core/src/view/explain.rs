@@ -194,10 +194,8 @@ impl View<'_> {
         let mut facts =
             if unplaced.rejections.is_some() { self.rejections_now(id, unplaced.trial)? } else { Vec::new() };
         facts.extend(self.state()?.pools.notes.get(&id).filter(|note| !note.is_empty()).cloned());
-        if self.state()?.awaiting_room.contains(&id) {
-            facts.push("replicas of other apps are being stopped to free capacity".to_owned());
-        }
         if unplaced.rejected_nodes > 0 {
+            facts.extend(super::explain_capacity::claim_facts(&self.cluster()?, id));
             facts.extend(self.longest_stop(id, unplaced.trial));
         }
         Some(Answer::new(question, answer, facts))

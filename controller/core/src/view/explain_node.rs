@@ -4,9 +4,7 @@ use super::View;
 use super::explain::Answer;
 use crate::ids::NodeId;
 use crate::plan::rollout::drain_progress;
-use crate::state::kept_room::KeptAmount;
 use crate::state::node::{Liveness, NodeStatus};
-use bellows_types::Resources;
 use bellows_types::reason::count;
 
 impl View<'_> {
@@ -46,7 +44,7 @@ impl View<'_> {
             );
         }
         facts.extend(overload_fact(status));
-        facts.extend(self.kept_room_facts(id));
+        facts.extend(self.cluster().map(|view| super::explain_capacity::node_facts(&view, id)).unwrap_or_default());
         facts.extend(self.pool_fact(id));
         facts.extend(self.cluster().and_then(|cluster| drain_progress(&cluster, id, status)));
         let (losses, until) = status.recent_losses;
@@ -58,27 +56,6 @@ impl View<'_> {
             facts.push("a second agent with its identity has connected; the first one is being probed".to_owned());
         }
         facts
-    }
-
-    fn kept_room_facts(&self, id: NodeId) -> Vec<String> {
-        let kept = self.cluster().into_iter().flat_map(|cluster| cluster.state.kept.on(id));
-        let fact = |(app, KeptAmount { lacking, .. })| {
-            let spec = &self.model().apps.get(&app).filter(|_| lacking != Resources::default())?.current.spec;
-            Some(format!(
-                "{} CPU and {} memory are reserved for app {}/{}, whose replicas do not use this capacity now",
-                lacking.cpu, lacking.memory, spec.tenant, spec.name
-            ))
-        };
-        let promised =
-            self.cluster().into_iter().flat_map(|cluster| cluster.state.promised.on(id)).filter_map(|promise| {
-                let spec = &self.model().apps.get(&promise.app)?.current.spec;
-                let replicas = count(promise.replicas, "replica", "replicas");
-                Some(format!(
-                    "capacity that is being freed is reserved for {replicas} of app {}/{}",
-                    spec.tenant, spec.name
-                ))
-            });
-        kept.filter_map(fact).chain(promised).collect()
     }
 
     pub fn explain_removed_node(&self, id: NodeId) -> Option<Answer> {

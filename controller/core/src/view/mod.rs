@@ -4,6 +4,7 @@ mod access;
 pub mod certificates;
 pub mod demand;
 pub mod explain;
+mod explain_capacity;
 mod explain_node;
 mod explain_replica;
 mod images;

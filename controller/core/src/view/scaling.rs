@@ -28,7 +28,6 @@ impl View<'_> {
         facts.extend(self.start_fact(id, status));
         facts.push(bounds_fact(scaling, bounds));
         facts.extend(overdue_fact(scaling));
-        facts.extend(yielding_fact(scaling, bounds));
         facts.extend(self.rate_fact(scaling, bounds));
         facts.extend(unreadable_fact(scaling, status.counts.starting));
         facts.extend(scaling.reading.overloaded.then(|| OVERLOADED.to_owned()));
@@ -135,11 +134,6 @@ fn bounds_fact(scaling: &ScalingState, bounds: &Autoscaling) -> String {
 fn overdue_fact(scaling: &ScalingState) -> Option<String> {
     let starts = count(Some(scaling.reading.overdue_starts).filter(|starts| *starts > 0)?, "replica", "replicas");
     Some(format!("{starts} from the standby not ready in time: as many more are required, up to policy.max"))
-}
-
-fn yielding_fact(scaling: &ScalingState, bounds: &Autoscaling) -> Option<String> {
-    let most = scaling.reading.most_while_yielding.filter(|most| *most < scaling.reading.required(bounds.spare))?;
-    Some(format!("its requests get no answers, and another app waits for its capacity: the count rises only to {most}"))
 }
 
 fn filled_fact(scaling: &ScalingState, bounds: &Autoscaling) -> Option<String> {

@@ -8,7 +8,7 @@ use bellows_types::units::Millis;
 
 use crate::room::{NODE, cluster_with_room_for, counts, declare, is_served, spec};
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, resources, spread};
+use crate::support::app::{app, apply, sized, spread};
 
 const DRAIN_DEADLINE: Millis = Millis(10_000);
 
@@ -100,21 +100,21 @@ fn a_higher_priority_is_left_alone() {
 /// Returns how many replicas move to a node with 500m of free CPU, while an app at zero waits there for 1,000m more.
 fn moves_beside_waiting_app(cpu_of_waiting_app: u64) -> usize {
     let mut cluster = TestCluster::new(Config::default());
-    cluster.join("small", resources(200, 8_192), Default::default());
+    cluster.join("small", sized(200), Default::default());
     cluster.run(Millis(1_000));
     cluster.request(Request::SetRebalancing(false));
     let spread = spread("node", 1, WhenFull::Relax);
-    cluster.request(apply(AppSpec { resources: resources(100, 64), spread, ..app("web", 2) }));
+    cluster.request(apply(AppSpec { resources: sized(100), spread, ..app("web", 2) }));
     cluster.run(Millis(3_000));
 
-    let large = cluster.join("large", resources(3_500, 8_192), Default::default());
-    cluster.request(apply(AppSpec { resources: resources(1_000, 64), ..spec("shop", |_| {}) }));
+    let large = cluster.join("large", sized(3_500), Default::default());
+    cluster.request(apply(AppSpec { resources: sized(1_000), ..spec("shop", |_| {}) }));
     let shop = cluster.app("shop");
     cluster.hold(NODE, shop, 4, 4);
     cluster.run(Millis(3_000));
     cluster.set_in_flight(1, |replica| replica.report.app == shop);
 
-    cluster.request(apply(AppSpec { resources: resources(cpu_of_waiting_app, 64), ..spec("blog", |_| {}) }));
+    cluster.request(apply(AppSpec { resources: sized(cpu_of_waiting_app), ..spec("blog", |_| {}) }));
     let blog = cluster.app("blog");
     cluster.hold(NODE, blog, 3, 3);
     cluster.run(Millis(3_000));

@@ -303,7 +303,7 @@ fn an_idle_app_with_a_volume_does_not_take_back_the_room_that_it_has_yielded() {
     }));
     cluster.run(Millis(8_000));
     assert_eq!(running(&cluster, "one"), 1);
-    cluster.request(scale("waiting", 1));
+    cluster.request(apply(AppSpec { priority: 1, ..app("waiting", 1) }));
     cluster.run(Millis(10_000));
     assert_eq!(cluster.running(cluster.app("waiting")).len(), 1);
 }

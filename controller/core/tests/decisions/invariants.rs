@@ -129,7 +129,7 @@ fn a_count_that_follows_from_running_replicas_is_found() {
         let found = violated(|model, state| {
             let declared = model.apps.get_mut(&APP).expect("it was declared");
             declared.current.spec.scale = Scale::Auto(bounds.clone());
-            let mut scaling = ScalingState::new(3, &declared.counted);
+            let mut scaling = ScalingState::new(bellows_types::Timestamp(0), 3, &declared.counted);
             scaling.reading.demand = ScalingDemand { held: 9, concurrent: 9, ..ScalingDemand::default() };
             scaling.reading.policies = vec![PolicyResult { required, text: String::new() }];
             app(state).scaling = Some(scaling);

@@ -7,7 +7,8 @@ use bellows_core::ids::NodeId;
 use bellows_core::input::{ExitStatus, Request};
 use bellows_core::model::command::Outcome;
 use bellows_types::app::{Constraint, ConstraintOperator, Scale, ScalingPolicy};
-use bellows_types::{AppSpec, KeptRoom, Millis};
+use bellows_types::capacity::AppBooking;
+use bellows_types::{AppSpec, Millis};
 
 use crate::restored_volumes::{apply_with_new_volume, db, set_file, shared_db};
 use crate::support::TestCluster;
@@ -83,11 +84,11 @@ fn room_is_released_when_the_replacement_starts_on_another_node() {
     crash(&mut cluster, "db", 1);
     cluster.run(Millis(8_000));
     assert_eq!((count(&cluster, "db"), count(&cluster, "waiting")), (1, 4));
-    assert_eq!(cluster.agents[&HOME].kept, []);
+    assert_eq!(cluster.agents[&HOME].facts.bookings, []);
 }
 
 #[test]
-fn agents_know_the_room_that_a_move_needs_and_who_may_take_it() {
+fn agents_know_the_room_that_a_move_needs() {
     for priority in [0, 1] {
         let mut cluster = cluster();
         apply_with_new_volume(&mut cluster, db("one"));
@@ -101,16 +102,15 @@ fn agents_know_the_room_that_a_move_needs_and_who_may_take_it() {
         }
         let Some(Outcome::Operation { id }) = move_volume(&mut cluster) else { panic!("the move was refused") };
         cluster.run(Millis(100));
-        let open_to = if priority > 0 { vec![web] } else { Vec::new() };
-        let expected = [KeptRoom { app: cluster.app("db"), total: db("one").resources, open_to }];
-        assert_eq!(cluster.agents[&target].kept, expected);
-        cluster.agents.entry(target).or_default().kept.clear();
+        let expected = [AppBooking { app: cluster.app("db"), total: db("one").resources, sources: Vec::new() }];
+        assert_eq!(cluster.agents[&target].facts.bookings, expected);
+        cluster.agents.entry(target).or_default().facts.bookings.clear();
         cluster.elect_leader();
         cluster.run(Millis(3_000));
-        assert_eq!(cluster.agents[&target].kept, expected);
+        assert_eq!(cluster.agents[&target].facts.bookings, expected);
         cluster.request(Request::CancelOperation { id });
         cluster.run(Millis(3_000));
-        assert_eq!(cluster.agents[&target].kept, []);
+        assert_eq!(cluster.agents[&target].facts.bookings, []);
     }
 }
 
@@ -169,7 +169,7 @@ fn nothing_moves_for_a_volume_unless_all_that_must_leave_have_a_place() {
     // Later it is filled because it is empty.
     cluster.run(Millis(8_000));
     assert_eq!(cluster.running(cluster.app("web")), before);
-    assert_eq!(cluster.agents[&HOME].kept, []);
+    assert_eq!(cluster.agents[&HOME].facts.bookings, []);
 }
 
 #[test]
@@ -221,11 +221,12 @@ fn the_agent_knows_before_a_replica_with_a_volume_ends_that_it_is_replaced() {
     apply_with_new_volume(&mut cluster, db("one"));
     cluster.run(Millis(8_000));
     cluster.request(apply(db("two")));
-    let expected = [KeptRoom { app: cluster.app("db"), total: db("one").resources, open_to: Vec::new() }];
+    let sources = cluster.running(cluster.app("db"));
+    let expected = [AppBooking { app: cluster.app("db"), total: db("one").resources, sources }];
     for _ in 0..8 {
         cluster.run(Millis(500));
-        assert_eq!(cluster.agents[&HOME].kept, expected);
+        assert_eq!(cluster.agents[&HOME].facts.bookings, expected);
     }
     cluster.run(Millis(5_000));
-    assert_eq!((count(&cluster, "db"), cluster.agents[&HOME].kept.len()), (1, 0));
+    assert_eq!((count(&cluster, "db"), cluster.agents[&HOME].facts.bookings.len()), (1, 0));
 }

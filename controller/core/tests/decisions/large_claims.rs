@@ -9,11 +9,11 @@ use bellows_types::{AppSpec, Millis};
 use crate::metrics::{with_long_grace, worker};
 use crate::room::{NODE, cluster_with_room_for, counts, declare, is_served, spec};
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, resources};
+use crate::support::app::{app, apply, sized};
 
-fn declare_worker(cluster: &mut TestCluster, name: &str) -> AppId {
+fn declare_worker(cluster: &mut TestCluster, name: &str, priority: i32) -> AppId {
     let spec = AppSpec { name: name.to_owned(), ..worker(MetricSource::Pushed { max_age: Millis(600_000) }, None) };
-    cluster.request(apply(with_long_grace(spec)));
+    cluster.request(apply(with_long_grace(AppSpec { priority, ..spec })));
     cluster.app(name)
 }
 
@@ -26,20 +26,20 @@ pub fn set_backlog(cluster: &mut TestCluster, app: &str, jobs: u64) {
 /// Returns a node on which `large` needs all four places and a worker waits. Three are free, and the last one will be in 20 s.
 fn with_one_slow_victim(is_wake: bool, is_victim_a_worker: bool) -> (TestCluster, [AppId; 2]) {
     let mut cluster = cluster_with_room_for(4);
-    let waiting = declare_worker(&mut cluster, "waiting");
+    let waiting = declare_worker(&mut cluster, "waiting", -1);
     for number in u32::from(is_victim_a_worker)..4 {
         let idle = declare(&mut cluster, &format!("idle-{number}"), |bounds| bounds.max = 1);
         assert!(is_served(&mut cluster, idle));
     }
     if is_victim_a_worker {
-        declare_worker(&mut cluster, "idle-0");
+        declare_worker(&mut cluster, "idle-0", 0);
         [1, 0].into_iter().for_each(|jobs| set_backlog(&mut cluster, "idle-0", jobs));
     }
     set_backlog(&mut cluster, "waiting", 90);
     cluster.run(Millis(10_000));
     cluster.agents.entry(NODE).or_default().stop_takes = Millis(20_000);
     let large = if is_wake { spec("large", |bounds| bounds.max = 1) } else { app("large", 1) };
-    cluster.request(apply(AppSpec { resources: resources(2_000, 128), ..large }));
+    cluster.request(apply(AppSpec { resources: sized(2_000), ..large }));
     let [large, slow] = ["large", "idle-0"].map(|name| cluster.app(name));
     cluster.hold(NODE, large, is_wake.into(), is_wake.into());
     cluster.run(Millis(1_000));
@@ -60,13 +60,11 @@ fn the_room_stays_kept_while_a_spare_worker_finishes_a_job() {
 }
 
 #[test]
-fn the_rest_stays_kept_when_a_wake_takes_a_piece() {
+fn a_wake_of_the_same_rank_takes_no_piece_of_a_booking() {
     let (mut cluster, apps) = with_one_slow_victim(false, false);
     let small = cluster.app("idle-1");
-    assert!(is_served(&mut cluster, small));
-    cluster.run(Millis(4_000));
-    assert_eq!(counts(&cluster, apps), [0, 0]);
-    cluster.run(Millis(16_000));
+    assert!(!is_served(&mut cluster, small));
+    cluster.run(Millis(10_000));
     assert_eq!(counts(&cluster, apps), [1, 0]);
 }
 
@@ -98,7 +96,7 @@ fn small_wakes_and_a_large_one_get_their_room_in_turn() {
         let idle = declare(&mut cluster, &format!("idle-{number}"), |_| ());
         assert!(is_served(&mut cluster, idle));
     }
-    cluster.request(apply(AppSpec { resources: resources(1_500, 128), ..spec("large", |bounds| bounds.max = 1) }));
+    cluster.request(apply(AppSpec { resources: sized(1_500), ..spec("large", |bounds| bounds.max = 1) }));
     let large = cluster.app("large");
     let small =
         [0, 1, 2, 3, 4, 5].map(|number| declare(&mut cluster, &format!("small-{number}"), |bounds| bounds.max = 1));
@@ -133,7 +131,10 @@ fn a_lost_node_that_returns_keeps_the_room() {
 fn explain_names_the_app_that_gets_the_room_of_a_node() {
     let (cluster, _) = with_one_slow_victim(true, false);
     let answers = format!("{:?}", cluster.core.view().explain_node(NODE));
-    assert!(answers.contains("is reserved for 1 replica of app default/large"), "{answers}");
+    assert!(
+        answers.contains("reserved for app default/large, for which other replicas are being stopped"),
+        "{answers}"
+    );
 }
 
 #[test]
@@ -141,14 +142,14 @@ fn a_small_wake_prefers_an_idle_replica_on_a_node_where_no_larger_one_waits() {
     let mut cluster = cluster_with_room_for(3);
     for number in 0..4 {
         if number == 3 {
-            cluster.join("n2", resources(500, 8_192), Default::default());
+            cluster.join("n2", sized(500), Default::default());
         }
         let idle = declare(&mut cluster, &format!("idle-{number}"), |_| ());
         assert!(is_served(&mut cluster, idle));
         cluster.run(Millis(6_000));
     }
     cluster.agents.entry(NODE).or_default().stop_takes = Millis(40_000);
-    cluster.request(apply(AppSpec { resources: resources(1_000, 128), ..spec("large", |_| ()) }));
+    cluster.request(apply(AppSpec { resources: sized(1_000), ..spec("large", |_| ()) }));
     cluster.hold(NODE, cluster.app("large"), 1, 1);
     cluster.run(Millis(1_000));
     let small = declare(&mut cluster, "small", |_| ());
@@ -156,33 +157,20 @@ fn a_small_wake_prefers_an_idle_replica_on_a_node_where_no_larger_one_waits() {
 }
 
 #[test]
-fn repeated_wakes_do_not_keep_the_room_unused() {
-    let (mut cluster, [_, waiting]) = with_one_slow_victim(false, false);
-    let agent = cluster.agents.entry(NODE).or_default();
-    agent.replicas.values_mut().filter_map(|one| one.ends_at.as_mut()).for_each(|end| end.0 = end.0 + Millis(600_000));
-    let small = cluster.app("idle-1");
-    for _ in 0..3 {
-        assert!(is_served(&mut cluster, small));
-        cluster.run(Millis(9_000));
-    }
-    assert_eq!(counts(&cluster, [waiting]), [2]);
-}
-
-#[test]
 fn a_later_app_gets_an_idle_replica_that_a_delayed_claim_does_not_need() {
     for (large_cpu, later_cpu) in [(1_500, 500), (1_200, 600)] {
         let mut cluster = cluster_with_room_for(4);
         let spare = worker(MetricSource::Pushed { max_age: Millis(600_000) }, None);
-        cluster.request(apply(with_long_grace(AppSpec { resources: resources(1_000, 128), ..spare })));
+        cluster.request(apply(with_long_grace(AppSpec { resources: sized(1_000), ..spare })));
         [1, 0].into_iter().for_each(|jobs| set_backlog(&mut cluster, "worker", jobs));
         let idle = declare(&mut cluster, "idle", |_| ());
         assert!(is_served(&mut cluster, idle));
         cluster.run(Millis(10_000));
         cluster.agents.entry(NODE).or_default().stop_takes = Millis(30_000);
-        cluster.request(apply(AppSpec { resources: resources(large_cpu, 128), ..app("large", 1) }));
+        cluster.request(apply(AppSpec { resources: sized(large_cpu), ..app("large", 1) }));
         cluster.run(Millis(8_000));
         cluster.agents.entry(NODE).or_default().stop_takes = Millis(0);
-        cluster.request(apply(AppSpec { resources: resources(later_cpu, 128), ..app("later", 1) }));
+        cluster.request(apply(AppSpec { resources: sized(later_cpu), ..app("later", 1) }));
         let apps = ["large", "later"].map(|name| cluster.app(name));
         cluster.run(Millis(2_000));
         assert_eq!(counts(&cluster, apps), [0, 1]);

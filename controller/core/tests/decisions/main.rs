@@ -3,6 +3,7 @@
 mod abandoned_trials;
 mod accounts;
 mod busy_mark;
+mod calls;
 mod certificates;
 mod convergence;
 mod defaults;
@@ -26,6 +27,7 @@ mod preempted_workers;
 mod priority;
 mod projects;
 mod quotas;
+mod ranks;
 mod rebalance;
 mod release_rules;
 mod releases;

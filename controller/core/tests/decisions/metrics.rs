@@ -14,7 +14,7 @@ use bellows_types::metric_reading::MetricReading;
 use bellows_types::{Activity, Millis};
 
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, elastic, remove, resources, route};
+use crate::support::app::{app, apply, elastic, remove, route, sized};
 
 const GRACE: Millis = Millis(5_000);
 
@@ -43,7 +43,7 @@ pub fn with_long_grace(mut spec: AppSpec) -> AppSpec {
 fn two_nodes() -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());
     for name in ["n1", "n2"] {
-        cluster.join(name, resources(8_000, 8_192), Default::default());
+        cluster.join(name, sized(8_000), Default::default());
     }
     cluster
 }
@@ -226,7 +226,7 @@ fn workers_are_not_moved_while_their_metric_shows_jobs() {
     let (mut cluster, app) = cluster_with(worker(polled(None), None));
     read(&mut cluster, app, Ok(60), 3);
     let before = cluster.running(app);
-    cluster.join("n3", resources(8_000, 8_192), Default::default());
+    cluster.join("n3", sized(8_000), Default::default());
     read(&mut cluster, app, Ok(60), 30);
     assert_eq!(cluster.running(app), before);
 }
@@ -234,7 +234,7 @@ fn workers_are_not_moved_while_their_metric_shows_jobs() {
 #[test]
 fn a_worker_that_yields_its_room_may_finish_its_job_while_others_make_room() {
     let mut cluster = TestCluster::new(Config::default());
-    let node = cluster.join("n1", resources(1_500, 8_192), Default::default());
+    let node = cluster.join("n1", sized(1_500), Default::default());
     cluster.request(apply(with_long_grace(worker(polled(None), None))));
     cluster.request(apply(AppSpec { priority: -9, ..app("low", 1) }));
     cluster.run(Millis(200));
@@ -269,7 +269,7 @@ fn a_worker_of_a_redis_queue_cannot_be_frozen() {
 /// Returns a node that three workers fill. Each takes one job, and `jobs` are left.
 fn full_of_workers(jobs: u64) -> (TestCluster, AppId) {
     let mut cluster = TestCluster::new(Config::default());
-    cluster.join("n1", resources(1_500, 8_192), Default::default());
+    cluster.join("n1", sized(1_500), Default::default());
     let mut spec = with_long_grace(worker(polled(None), None));
     if let Scale::Auto(policy) = &mut spec.scale {
         policy.metrics[0].target = MetricValue::whole(1);
@@ -294,35 +294,34 @@ fn request_web_app(cluster: &mut TestCluster) -> AppId {
 }
 
 #[test]
-fn workers_are_tried_until_a_free_one_yields_its_room() {
+fn a_first_replica_tries_another_worker_when_the_first_one_is_in_a_job_but_not_the_last_one() {
     let (mut cluster, worker) = full_of_workers(2);
     cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(60_000);
-    request_web_app(&mut cluster);
-    read(&mut cluster, worker, Ok(2), 8);
-    cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(0);
-    read(&mut cluster, worker, Ok(2), 5);
-    assert_eq!(cluster.running(cluster.app("web")).len(), 1);
-    read(&mut cluster, worker, Ok(2), 70);
-    assert_eq!([worker, cluster.app("web")].map(|app| cluster.running(app).len()), [2, 1]);
+    let web = request_web_app(&mut cluster);
+    let ready = |cluster: &TestCluster| cluster.core.view().app(worker).map(|row| row.ready);
+    read(&mut cluster, worker, Ok(2), 4);
+    assert_eq!(ready(&cluster), Some(2));
+    read(&mut cluster, worker, Ok(2), 30);
+    assert_eq!(ready(&cluster), Some(1));
+    read(&mut cluster, worker, Ok(2), 40);
+    assert_eq!([worker, web].map(|app| cluster.running(app).len()), [2, 1]);
 }
 
 #[test]
-fn workers_that_poll_yield_their_room_if_their_metric_can_spare_them() {
-    let cases = [(0, 3, false, [2, 1]), (3, 3, false, [3, 0]), (0, 150, false, [3, 0]), (0, 150, true, [2, 1])];
-    for (needed, cpu, marks_jobs, expected) in cases {
+fn workers_that_poll_yield_to_a_first_replica_and_are_not_killed_in_a_job() {
+    for needed in [0, 3] {
         let (mut cluster, worker) = full_of_workers(needed);
-        for is_marked in [marks_jobs, false] {
-            let replicas = cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut());
-            replicas.for_each(|replica| replica.report.busy_mark = is_marked);
-            read(&mut cluster, worker, Ok(needed), 5);
-        }
+        cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(2_000);
         for replica in cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()) {
-            (replica.report.activity, replica.report.used) = (Activity::Busy { requests: 0 }, resources(cpu, 64));
+            replica.report.activity = Activity::Busy { requests: 0 };
         }
         read(&mut cluster, worker, Ok(needed), 2);
         let web = request_web_app(&mut cluster);
-        read(&mut cluster, worker, Ok(needed), 4);
-        assert_eq!([worker, web].map(|app| cluster.running(app).len()), expected);
+        read(&mut cluster, worker, Ok(needed), 1);
+        let kills: Vec<_> = cluster.agents[&NodeId(1)].replicas.values().filter_map(|one| one.kill_after).collect();
+        assert!(matches!(kills[..], [after] if after >= Millis(3_500_000)), "{kills:?}");
+        read(&mut cluster, worker, Ok(needed), 3);
+        assert_eq!([worker, web].map(|app| cluster.running(app).len()), [2, 1]);
     }
 }
 
@@ -341,30 +340,6 @@ fn a_drain_stops_workers_in_time_for_their_job_although_they_have_no_replacement
         read(&mut cluster, worker, Ok(3), stopped_after / 2 + 1);
         assert_eq!(kills(&cluster).iter().filter(|after| **after >= Millis(600_000)).count(), 3);
     }
-}
-
-#[test]
-fn one_job_does_not_free_a_worker_that_the_rest_of_a_larger_target_needs() {
-    let mut cluster = TestCluster::new(Config::default());
-    cluster.join("n1", resources(1_500, 8_192), Default::default());
-    cluster.request(apply(with_long_grace(worker(polled(None), None))));
-    cluster.run(Millis(200));
-    let worker = cluster.app("worker");
-    read(&mut cluster, worker, Ok(30), 2);
-    read(&mut cluster, worker, Ok(15), 10);
-    cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(300_000);
-    request_web_app(&mut cluster);
-    read(&mut cluster, worker, Ok(15), 30);
-    assert_eq!(cluster.core.view().app(worker).map(|row| row.ready), Some(2));
-}
-
-#[test]
-fn one_worker_stays_if_the_metric_lacks_the_jobs_in_progress() {
-    let (mut cluster, worker) = full_of_workers(0);
-    cluster.agents.entry(NodeId(1)).or_default().stop_takes = Millis(300_000);
-    request_web_app(&mut cluster);
-    read(&mut cluster, worker, Ok(0), 30);
-    assert_eq!(cluster.core.view().app(worker).map(|row| row.ready), Some(1));
 }
 
 #[test]
@@ -389,18 +364,17 @@ fn a_new_leader_gives_free_room_to_the_higher_priority() {
         (worker(polled(None), None), false, [1, 0]),
     ] {
         let mut cluster = TestCluster::new(Config::default());
-        let node = cluster.join("n1", resources(100, 8_192), Default::default());
+        let node = cluster.join("n1", sized(100), Default::default());
         cluster.request(apply(app("low", 1)));
         cluster.request(apply(AppSpec { priority: 5, ..spec }));
         cluster.run(Millis(3_000));
-        cluster.agents.entry(node).or_default().facts.capacity = resources(500, 8_192);
+        cluster.agents.entry(node).or_default().facts.capacity = sized(500);
         cluster.elect_leader();
         cluster.run(Millis(1_500));
         let apps = ["low", "worker"].map(|name| cluster.app(name));
         read(&mut cluster, apps[1], Ok(1), is_read.into());
         cluster.run(Millis(3_000));
         assert_eq!(apps.map(|app| cluster.running(app).len()), expected);
-        assert!(cluster.events.iter().all(|event| event.reason.code != bellows_types::reason::ROOM));
     }
 }
 
@@ -446,12 +420,12 @@ fn without_a_value_an_app_yields_after_lower_priorities_and_gets_its_room_back()
 }
 
 #[test]
-fn idle_servers_yield_once_to_a_larger_wake_and_return_after_it() {
+fn idle_servers_yield_once_to_a_higher_priority_and_return_after_it() {
     for (servers, has_value) in [(4, true), (3, true), (4, false)] {
         let mut cluster = TestCluster::new(Config::default());
-        let node = cluster.join("n1", resources(2_000, 8_192), Default::default());
+        let node = cluster.join("n1", sized(2_000), Default::default());
         let policy = elastic(0, 1, GRACE, vec![bellows_types::app::ScalingPolicy::Concurrency { target: 1 }]);
-        let large = AppSpec { scale: Scale::Auto(policy), resources: resources(2_000, 128), ..app("large", 0) };
+        let large = AppSpec { scale: Scale::Auto(policy), resources: sized(2_000), priority: 1, ..app("large", 0) };
         for mut spec in [AppSpec { ports: large.ports.clone(), ..worker(polled(None), None) }, large] {
             spec.traffic.routes.push(route(&format!("{}.example", spec.name)));
             cluster.request(apply(spec));

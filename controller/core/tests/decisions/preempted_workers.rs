@@ -26,7 +26,7 @@ fn preempt_for_web(cpu: u64) -> (TestCluster, NodeId) {
     }
     run_busy_workers(&mut cluster);
     cluster.request(apply(AppSpec { priority: 5, resources: resources(cpu, 64), ..app("web", 1) }));
-    cluster.run(Millis(3_000));
+    cluster.run(Millis(500));
     let stopping = cluster.agents.iter().find(|(_, agent)| agent.replicas.values().any(|one| one.kill_after.is_some()));
     let node = *stopping.expect("a worker is preempted").0;
     (cluster, node)
@@ -34,15 +34,17 @@ fn preempt_for_web(cpu: u64) -> (TestCluster, NodeId) {
 
 #[test]
 fn a_new_leader_or_session_preempts_no_further_workers() {
+    // A first replica would try further workers after 5 s.
     let disturbances: [fn(&mut TestCluster, NodeId); 2] =
         [|cluster, _| cluster.elect_leader(), TestCluster::disconnect];
     for (victims, cpu) in [(1, 500), (2, 1_000)] {
-        for (disturb, earlier) in disturbances.into_iter().flat_map(|one| [(one, 10_000), (one, 30_000)]) {
+        for (disturb, earlier) in disturbances.into_iter().flat_map(|one| [(one, 27_000), (one, 30_000)]) {
             let (mut cluster, node) = preempt_for_web(cpu);
             // Their jobs end one after the other.
             let mut ends =
                 cluster.agents.entry(node).or_default().replicas.values_mut().filter_map(|one| one.ends_at.as_mut());
             ends.next().expect("one is stopping").0.0 -= earlier;
+            ends.for_each(|end| end.0.0 -= 26_000);
             cluster.run(Millis(500));
             disturb(&mut cluster, node);
             cluster.run(Millis(32_000));
@@ -60,7 +62,7 @@ fn another_app_does_not_wait_for_a_job_whose_room_is_no_longer_claimed() {
     cluster.run(Millis(6_000));
     cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(0));
     cluster.request(apply(AppSpec { priority: 5, ..app("other", 1) }));
-    cluster.run(Millis(5_000));
+    cluster.run(Millis(6_000));
     assert_eq!(cluster.running(cluster.app("other")).len(), 1);
 }
 
@@ -83,16 +85,14 @@ fn other_apps_get_the_room_that_a_waiting_replica_does_not_need() {
 }
 
 #[test]
-fn an_idle_replica_is_preempted_before_a_worker_of_the_same_priority() {
+fn growth_is_preempted_before_an_idle_base_replica_of_the_same_priority() {
     let mut cluster = TestCluster::new(Config::default());
     cluster.join("n1", resources(2_000, 8_192), Default::default());
     cluster.request(apply(app("idle", 2)));
     run_busy_workers(&mut cluster);
-    let workers = cluster.running(cluster.app("worker"));
     cluster.request(apply(AppSpec { priority: 5, ..app("web", 1) }));
     cluster.run(Millis(3_000));
-    assert_eq!((cluster.running(cluster.app("web")).len(), cluster.running(cluster.app("idle")).len()), (1, 1));
-    assert_eq!(cluster.running(cluster.app("worker")), workers);
+    assert_eq!(["web", "idle", "worker"].map(|name| cluster.running(cluster.app(name)).len()), [1, 2, 1]);
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_later_claim_takes_the_cheapest_worker_beside_a_preemption() {
         let mut cluster = TestCluster::new(Config::default());
         for (name, priority) in [("low", 0), ("middle", 1)] {
             let node = cluster.join(name, resources(1_500, 8_192), Default::default());
-            cluster.agents.entry(node).or_default().stop_takes = Millis(9_000);
+            cluster.agents.entry(node).or_default().stop_takes = Millis(4_000);
             cluster.request(apply(AppSpec { priority, ports: Vec::new(), ..app(name, 3) }));
             cluster.run(Millis(3_000));
         }
@@ -186,7 +186,7 @@ fn a_later_claim_takes_the_cheapest_worker_beside_a_preemption() {
 }
 
 #[test]
-fn a_preempted_app_takes_one_victim_while_its_own_worker_is_stopping() {
+fn a_preempted_app_preempts_a_lower_one_while_its_own_worker_is_stopping() {
     let mut cluster = TestCluster::new(Config::default());
     for (name, priority, replicas) in [("low", 0, 2), ("middle", 5, 1)] {
         let node = cluster.join(name, resources(500 * u64::from(replicas), 8_192), Default::default());
@@ -203,5 +203,4 @@ fn a_preempted_app_takes_one_victim_while_its_own_worker_is_stopping() {
     cluster.set_disk_full(NodeId(1), false);
     cluster.run(Millis(40_000));
     assert_eq!(["low", "middle", "high"].map(|name| cluster.running(cluster.app(name)).len()), [1, 1, 1]);
-    assert_eq!(cluster.events.iter().filter(|event| event.kind == EventKind::Ended).count(), 2);
 }

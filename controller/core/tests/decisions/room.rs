@@ -7,14 +7,14 @@ use bellows_types::app::{AppSpec, Autoscaling, Scale, ScalingPolicy, ScalingRate
 use bellows_types::units::Millis;
 
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, elastic, resources, route, spread, startup_check};
+use crate::support::app::{app, apply, elastic, route, sized, spread, startup_check};
 
 pub const NODE: NodeId = NodeId(1);
 const HOLD_TIME: Millis = Millis(10_000);
 
 pub fn cluster_with_room_for(replicas: u64) -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());
-    cluster.join("n1", resources(500 * replicas, 8_192), Default::default());
+    cluster.join("n1", sized(500 * replicas), Default::default());
     cluster.run(Millis(1_000));
     cluster
 }
@@ -79,21 +79,23 @@ fn the_longest_idle_replica_yields_first() {
 }
 
 #[test]
-fn busy_replicas_and_those_for_min_and_spare_keep_their_room() {
+fn base_replicas_keep_their_capacity_and_a_spare_one_does_not() {
     let mut cluster = cluster_with_room_for(3);
     let busy = declare(&mut cluster, "busy", |_| {});
     let least = declare(&mut cluster, "least", |bounds| bounds.min = 1);
     let spare = declare(&mut cluster, "spare", |bounds| bounds.spare = 1);
-    let late = declare(&mut cluster, "late", |_| {});
-    assert!(is_served(&mut cluster, busy));
-    cluster.set_in_flight(1, |replica| replica.report.app == busy);
-    cluster.run(Millis(5_000));
-    assert!(!is_served(&mut cluster, late));
-    assert_eq!(counts(&cluster, [busy, least, spare, late]), [1, 1, 1, 0]);
+    let [late, later] = ["late", "later"].map(|name| declare(&mut cluster, name, |_| {}));
+    for app in [busy, late] {
+        assert!(is_served(&mut cluster, app));
+        cluster.set_in_flight(1, |replica| replica.report.app == app);
+        cluster.run(Millis(5_000));
+    }
+    assert!(!is_served(&mut cluster, later));
+    assert_eq!(counts(&cluster, [busy, least, spare, late, later]), [1, 1, 0, 1, 0]);
 
     cluster.set_in_flight(0, |replica| replica.report.app == busy);
-    assert!(is_served(&mut cluster, late));
-    assert_eq!(counts(&cluster, [busy, least, spare, late]), [0, 1, 1, 1]);
+    assert!(is_served(&mut cluster, later));
+    assert_eq!(counts(&cluster, [busy, least, spare, late, later]), [0, 1, 0, 1, 1]);
 }
 
 #[test]
@@ -101,7 +103,7 @@ fn an_app_that_is_too_large_ends_nothing_and_does_not_block_a_smaller_one() {
     let mut cluster = cluster_with_room_for(2);
     let least = declare(&mut cluster, "least", |bounds| bounds.min = 1);
     let [idle, small] = ["idle", "small"].map(|name| declare(&mut cluster, name, |_| {}));
-    cluster.request(apply(AppSpec { resources: resources(1_000, 64), ..spec("large", |_| {}) }));
+    cluster.request(apply(AppSpec { resources: sized(1_000), ..spec("large", |_| {}) }));
     let large = cluster.app("large");
     assert!(is_served(&mut cluster, idle));
     cluster.hold(NODE, large, 1, 1);
@@ -112,7 +114,7 @@ fn an_app_that_is_too_large_ends_nothing_and_does_not_block_a_smaller_one() {
 }
 
 /// Holds requests until the app has a replica for each.
-fn grow(cluster: &mut TestCluster, app: AppId, replicas: u32) {
+pub fn grow(cluster: &mut TestCluster, app: AppId, replicas: u32) {
     cluster.hold(NODE, app, replicas, replicas.into());
     cluster.run(Millis(1_000));
     cluster.hold(NODE, app, 0, 0);
@@ -232,76 +234,6 @@ fn the_limit_for_scaling_up_does_not_keep_an_app_at_zero() {
 }
 
 #[test]
-fn callers_that_wait_for_an_app_at_zero_give_it_the_room_of_one_replica() {
-    for answers_per_second in [0, 1] {
-        let mut cluster = cluster_with_room_for(4);
-        let [front, back] = ["front", "back"].map(|name| declare(&mut cluster, name, |_| {}));
-        grow(&mut cluster, front, 4);
-        cluster.set_in_flight(5, |replica| replica.report.app == front);
-        cluster.hold(NODE, back, 20, 20);
-        for second in 0..15 {
-            cluster.forward(NODE, front, 20, second * answers_per_second);
-            cluster.run(Millis(1_000));
-        }
-        let parked = cluster.agents[&NODE].replicas.values().filter(|replica| replica.report.parked).count();
-        assert_eq!((parked, counts(&cluster, [front, back])), (1, [4, 0]), "no request is cut off");
-        assert_eq!(cluster.agents[&NODE].routes[&back].0.terms.hold.time, HOLD_TIME, "the refusals end those requests");
-        cluster.set_in_flight(0, |replica| replica.report.parked);
-        cluster.run(Millis(3_000));
-        assert_eq!(counts(&cluster, [front, back]), [3, 1]);
-    }
-}
-
-#[test]
-fn stalled_callers_do_not_take_back_the_room_that_is_freed_for_a_larger_app() {
-    let mut cluster = cluster_with_room_for(4);
-    let [front, back] = ["front", "back"].map(|name| declare(&mut cluster, name, |_| {}));
-    let mut large = (*cluster.core.model().apps[&back].current.spec).clone();
-    large.resources = large.resources + large.resources;
-    cluster.request(apply(large));
-    cluster.run(Millis(20_000));
-    grow(&mut cluster, front, 4);
-    let idle = cluster.running(front)[3];
-    cluster.set_in_flight(5, |replica| replica.report.app == front && replica.report.id != idle);
-    cluster.hold(NODE, back, 15, 15);
-    for _ in 0..15 {
-        cluster.forward(NODE, front, 15, 0);
-        cluster.run(Millis(1_000));
-    }
-    assert_eq!(counts(&cluster, [front, back]), [3, 0]);
-    assert_eq!(cluster.agents[&NODE].routes[&back].0.terms.hold.time, HOLD_TIME);
-    cluster.set_in_flight(0, |replica| replica.report.parked);
-    cluster.run(Millis(3_000));
-    assert_eq!(counts(&cluster, [front, back]), [2, 1]);
-}
-
-#[test]
-fn an_app_that_yields_its_room_on_one_node_grows_on_another() {
-    let mut cluster = cluster_with_room_for(4);
-    let [front, back] = ["front", "back"].map(|name| declare(&mut cluster, name, |bounds| bounds.max = 20));
-    let mut large = (*cluster.core.model().apps[&back].current.spec).clone();
-    large.resources = large.resources + large.resources;
-    cluster.request(apply(large));
-    cluster.run(Millis(20_000));
-    grow(&mut cluster, front, 4);
-    cluster.set_in_flight(1, |replica| replica.report.app == front);
-    cluster.hold(NODE, back, 15, 15);
-    let stall = |cluster: &mut TestCluster, requests| {
-        for _ in 0..15 {
-            cluster.forward(NODE, front, requests, 0);
-            cluster.run(Millis(1_000));
-        }
-    };
-    stall(&mut cluster, 4);
-    // It is too small for the app that waits.
-    let small = cluster.join("n2", resources(500, 8_192), Default::default());
-    stall(&mut cluster, 12);
-    assert_eq!(cluster.agents[&small].replicas.values().filter(|replica| replica.is_running()).count(), 1);
-    let text = format!("{:?}", cluster.core.view().explain_app(front));
-    assert!(text.contains("another app waits for its capacity: the count rises only to 3"), "{text}");
-}
-
-#[test]
 fn requests_are_held_longer_while_room_changes_hands() {
     let mut cluster = cluster_with_room_for(1);
     let apps = ["first", "second", "third"].map(|name| declare(&mut cluster, name, |_| {}));
@@ -319,7 +251,7 @@ fn requests_are_held_longer_while_room_changes_hands() {
 #[test]
 fn idle_replicas_yield_so_that_the_rest_stays_spread() {
     let mut cluster = cluster_with_room_for(2);
-    cluster.join("n2", resources(1_000, 8_192), Default::default());
+    cluster.join("n2", sized(1_000), Default::default());
     cluster.request(apply(AppSpec { spread: spread("node", 1, WhenFull::Refuse), ..spec("spread", |_| {}) }));
     let (wide, late) = (cluster.app("spread"), declare(&mut cluster, "late", |_| {}));
     grow(&mut cluster, wide, 4);
@@ -368,8 +300,7 @@ fn requests_are_held_longer_when_a_node_could_not_launch_the_replica() {
 #[test]
 fn a_retry_asks_a_sample_of_the_nodes_and_explain_asks_all() {
     let mut cluster = TestCluster::new(Config::default());
-    let nodes =
-        [1, 2, 3, 4, 5].map(|number| cluster.join(&format!("n{number}"), resources(100, 8_192), Default::default()));
+    let nodes = [1, 2, 3, 4, 5].map(|number| cluster.join(&format!("n{number}"), sized(100), Default::default()));
     cluster.request(apply(app("web", 1)));
     cluster.run(Millis(5_000));
     let web = cluster.app("web");

@@ -299,16 +299,14 @@ fn an_app_is_not_settled_while_its_standby_waits_for_other_starts() {
 }
 
 #[test]
-fn a_start_waits_for_a_busy_replica_to_return_before_it_ends_standby_replicas() {
+fn a_start_ends_standby_replicas_beside_a_busy_one() {
     let (mut cluster, web) = cluster_with(3, |bounds| (bounds.max, bounds.standby.replicas) = (3, 3));
     let before = cluster.running(web);
     set_state(&mut cluster, before[0], Awake);
     cluster.set_in_flight(1, |one| one.report.id == before[0]);
     cluster.run(Millis(100));
     cluster.request(apply(AppSpec { resources: resources(500, 250), ..app("large", 1) }));
-    cluster.run(Millis(4_000));
-    assert_eq!(cluster.running(web), before);
-    cluster.run(Millis(3_000));
+    cluster.run(Millis(1_000));
     assert_eq!((counts(&cluster, cluster.app("large")), counts(&cluster, web)), ((1, 0), (1, 0)));
 }
 
@@ -346,7 +344,7 @@ fn requests_are_held_longer_while_room_is_freed_for_their_wake() {
         let shop = cluster.app("shop");
         let id = delay_wake(&mut cluster, shop, state);
         cluster.forward(NODE, shop, 0, 0);
-        cluster.run(Millis(5_000));
+        cluster.run(Millis(6_000));
         assert_eq!(cluster.agents[&NODE].routes[&shop].0.terms.hold.time, Millis(seconds * 1_000), "{state:?}");
         assert_eq!(cluster.running(shop), [id], "{state:?}");
     }

@@ -50,11 +50,13 @@ enum WorkloadName {
     Data,
     /// Send requests and jobs to apps of many kinds that scale on up to 6 nodes
     Traffic,
+    /// Let apps with priorities, calls, metrics, volumes, quotas and pools compete for too few nodes
+    Capacity,
     /// Run jobs and migrations, and rollouts that wait for them, on 10 nodes
     Jobs,
     /// Run scaling and data for each seed
     Both,
-    /// Run all four for each seed
+    /// Run all five for each seed
     All,
 }
 
@@ -71,6 +73,7 @@ pub fn run(arguments: ChaosArgs, globals: &Globals) -> Result<(), Failure> {
         WorkloadName::Scaling => SimulatedWorkload::Scaling,
         WorkloadName::Data => SimulatedWorkload::Data,
         WorkloadName::Traffic => SimulatedWorkload::Traffic,
+        WorkloadName::Capacity => SimulatedWorkload::Capacity,
         WorkloadName::Jobs => SimulatedWorkload::Jobs,
         WorkloadName::Both => SimulatedWorkload::Both,
         WorkloadName::All => SimulatedWorkload::All,

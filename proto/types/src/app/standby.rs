@@ -40,6 +40,13 @@ pub struct StandbyTerms {
     /// It has a volume, to which it may write its memory when it stops. It keeps the room for that, and the kernel kills it last.
     #[serde(rename = "keeps_data", default)]
     pub keeps_data: bool,
+    /// It does not return to standby for an app with a lower one.
+    #[serde(rename = "priority", default, skip_serializing_if = "is_zero")]
+    pub priority: i32,
+}
+
+fn is_zero(priority: &i32) -> bool {
+    *priority == 0
 }
 
 /// A GET request that the agent may send to a replica as often as it needs.
@@ -69,7 +76,8 @@ impl AppSpec {
         let warm_up = policy.warm_up_path.as_deref().and_then(|path| serving.warm_up_request(path));
         let warm_up = warm_up.or_else(|| serving.readiness_request());
         let may_yield = bounds.min == 0 && bounds.spare == 0 && bounds.metrics.is_empty();
-        Some(StandbyTerms { mode: policy.mode, warm_up, may_yield, keeps_data: !serving.mounts.volumes.is_empty() })
+        let keeps_data = !serving.mounts.volumes.is_empty();
+        Some(StandbyTerms { mode: policy.mode, warm_up, may_yield, keeps_data, priority: self.priority })
     }
 
     /// Addresses the request like those of clients, because many apps check the host name.
@@ -160,6 +168,7 @@ mod wire {
                 warm_up: terms.warm_up.clone().map(request),
                 may_yield: terms.may_yield,
                 keeps_data: terms.keeps_data,
+                priority: terms.priority,
             }
         }
     }
@@ -178,6 +187,7 @@ mod wire {
                 warm_up: terms.warm_up.map(request).transpose()?,
                 may_yield: terms.may_yield,
                 keeps_data: terms.keeps_data,
+                priority: terms.priority,
             })
         }
     }

@@ -95,6 +95,7 @@ impl Simulation {
             (Task::Acme(settings, step), ..) => {
                 Ok(TaskResult::Acme(self.run_acme_step(running.controller, &settings, step)))
             }
+            (Task::Provider(_, call), ..) => self.call_provider(call),
             (Task::ResealSecrets, ..) => Ok(self.reseal(running.controller)),
             _ => Ok(TaskResult::Done),
         };

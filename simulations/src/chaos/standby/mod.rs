@@ -36,7 +36,7 @@ impl StandbyWorkload {
     pub(crate) fn new(seed: u64, options: &ChaosOptions, servers: usize) -> Self {
         let mut random = RandomStream::new(seed, "standby");
         let is_scripted = options.release.is_some() || options.restore.is_some();
-        let is_allowed = options.standby && !is_scripted;
+        let is_allowed = (options.standby || options.workload == SimulatedWorkload::Capacity) && !is_scripted;
         let is_drawn = is_allowed && random.permille(600);
         let has_swap = (0..servers).map(|_| !is_drawn || random.permille(800)).collect();
         let has_traffic = options.workload == SimulatedWorkload::Traffic;

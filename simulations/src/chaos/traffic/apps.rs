@@ -36,6 +36,16 @@ pub(super) struct ProgramBehavior {
     pub(super) variation_ms: u64,
     /// This share of the requests takes `LONG_REQUEST_MS` instead.
     pub(super) long_permille: u64,
+    /// This share of its starts never ends.
+    pub(super) hangs_permille: u64,
+    /// From the stop signal until it exits. 0: it exits at once.
+    pub(super) stop_ms: u64,
+}
+
+impl ProgramBehavior {
+    pub(super) fn may_hold_mark(&self) -> bool {
+        matches!(self.work, WorkKind::Jobs { holds_mark: true } | WorkKind::BackgroundJobs(_))
+    }
 }
 
 /// An export or an upload among quick requests. It is longer than the default hold time.
@@ -81,6 +91,14 @@ impl SimulatedApp {
         match &self.spec.scale {
             Scale::Auto(bounds) => Some(bounds),
             Scale::Fixed { .. } => None,
+        }
+    }
+
+    /// Returns the declared base.
+    pub(super) fn min(&self) -> u32 {
+        match &self.spec.scale {
+            Scale::Auto(bounds) => bounds.min,
+            Scale::Fixed { replicas } => *replicas,
         }
     }
 
@@ -136,11 +154,11 @@ fn tune_bounds(app: &mut SimulatedApp, random: &mut RandomStream) {
     (bounds.up, bounds.down) = (rate(), rate());
 }
 
-fn one_of(random: &mut RandomStream, values: &[u64]) -> u64 {
+pub(super) fn one_of(random: &mut RandomStream, values: &[u64]) -> u64 {
     random.pick(values).unwrap_or_default()
 }
 
-fn base_spec(index: AppIndex, cpu: u64) -> AppSpec {
+pub(super) fn base_spec(index: AppIndex, cpu: u64) -> AppSpec {
     let name = format!("app-{index}");
     let mut spec = spec_of(0, 1, 0);
     spec.resources = Resources { cpu: CpuMilli(cpu), memory: Bytes(cpu << 20) };
@@ -162,7 +180,7 @@ fn base_spec(index: AppIndex, cpu: u64) -> AppSpec {
     AppSpec { name, ..spec }
 }
 
-fn autoscaling(min: u32, max: u32, policy: ScalingPolicy, random: &mut RandomStream) -> Scale {
+pub(super) fn autoscaling(min: u32, max: u32, policy: ScalingPolicy, random: &mut RandomStream) -> Scale {
     let idle_grace = Millis(one_of(random, &[3_000, 10_000, 30_000, 60_000]));
     Scale::Auto(Autoscaling {
         min,
@@ -195,7 +213,7 @@ fn readiness_check(period_ms: u64) -> HealthCheck {
     }
 }
 
-fn program(start_ms: u64, threads: u64, work: WorkKind, work_ms: u64) -> ProgramBehavior {
+pub(super) fn program(start_ms: u64, threads: u64, work: WorkKind, work_ms: u64) -> ProgramBehavior {
     ProgramBehavior {
         start_ms,
         listens_first: false,
@@ -204,6 +222,8 @@ fn program(start_ms: u64, threads: u64, work: WorkKind, work_ms: u64) -> Program
         work_ms,
         variation_ms: work_ms / 2,
         long_permille: 0,
+        hangs_permille: 0,
+        stop_ms: 0,
     }
 }
 

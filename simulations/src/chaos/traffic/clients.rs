@@ -3,8 +3,11 @@
 use bellows_core::input::Request;
 
 use super::apps::{WorkKind, draw_apps};
+use super::capacity::draw_competing_apps;
 use super::requests::RequestSender;
 use super::{AppIndex, TrafficEvent};
+use crate::chaos::InjectedBug;
+use crate::chaos::event::SimulationEvent;
 use crate::chaos::client_workload::RequestTarget;
 use crate::chaos::simulation::Simulation;
 
@@ -14,7 +17,8 @@ impl Simulation {
             return self.traffic_at(self.now + 100, TrafficEvent::Begin);
         }
         if !self.traffic.is_replay() {
-            self.traffic.apps = draw_apps(&mut self.traffic.random);
+            let draw = if self.has_capacity_workload() { draw_competing_apps } else { draw_apps };
+            self.traffic.apps = draw(&mut self.traffic.random);
             for app in &mut self.traffic.apps {
                 self.standby.allow_slow_stops(&mut app.spec);
                 self.standby.draw_policy(&mut app.spec);
@@ -33,17 +37,25 @@ impl Simulation {
         if self.standby.is_drawn {
             self.traffic_at(self.now + 30_000, TrafficEvent::StandbyAction);
         }
+        if self.has_capacity_workload() {
+            self.schedule_in(20_000, SimulationEvent::InjectFault);
+            self.traffic_at(self.options.fault_seconds * 1_000 + 1, TrafficEvent::BeginSteadyDemand);
+        }
         self.traffic_at(self.now, TrafficEvent::Observe);
     }
 
     pub(super) fn apply_app(&mut self, app: AppIndex) {
-        self.request(RequestTarget::App(app), Request::apply([self.traffic.apps[app].spec.clone()]));
+        let mut spec = self.traffic.apps[app].spec.clone();
+        if self.options.injected_bug == InjectedBug::HidePriorities {
+            spec.priority = 0;
+        }
+        self.request(RequestTarget::App(app), Request::apply([spec]));
     }
 
     pub(super) fn change_phase(&mut self, index: AppIndex) {
         let has_ended = !self.faults_active();
         let app = &mut self.traffic.apps[index];
-        if has_ended && !app.is_active() {
+        if (has_ended && !app.is_active()) || self.traffic.capacity.steady_since.is_some() {
             return;
         }
         app.phase += 1;

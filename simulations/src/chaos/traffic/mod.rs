@@ -8,9 +8,10 @@
 //! ```
 //!
 //! `apps` draws the apps of a seed, and `operator` what happens to the cluster. `checks` judges by what clients and programs see.
-//! `replay` runs one app on given arrivals instead.
+//! `replay` runs one app on given arrivals instead, and `capacity` draws a cluster that is too small.
 
 mod apps;
+mod capacity;
 mod checks;
 mod clients;
 mod ingress;
@@ -21,6 +22,7 @@ mod requests;
 mod standby;
 
 pub(crate) use apps::{MAX_SERVERS, draw_capacities};
+pub(crate) use capacity::{POOL_SERVERS, QUOTA_TENANT, draw_pools, draw_small_cluster, has_quota, quota};
 pub(crate) use ingress::SimulatedIngress;
 pub use replay::{ReplayOutcome, ReplayedApp, replay};
 
@@ -51,6 +53,13 @@ pub(crate) enum TrafficEvent {
         phase: u64,
     },
     ReplayedArrival,
+    BeginSteadyDemand,
+    SteadyArrival {
+        app: AppIndex,
+    },
+    PoolServerBooted {
+        server: ServerIndex,
+    },
     ReportDemand {
         server: ServerIndex,
     },
@@ -105,6 +114,11 @@ pub(crate) struct TrafficWorkload {
     last_freed: BTreeMap<ServerIndex, u64>,
     power_losses: BTreeMap<ServerIndex, u32>,
     drained: Option<ServerIndex>,
+    /// When a fault was last seen to last.
+    calm_since: u64,
+    /// When the leader last retired a replica for the capacity of another one.
+    evicted_at: u64,
+    capacity: capacity::CapacityWorkload,
     replay: Option<replay::ReplayProgress>,
 }
 
@@ -123,6 +137,9 @@ impl TrafficWorkload {
             last_freed: BTreeMap::new(),
             power_losses: BTreeMap::new(),
             drained: None,
+            calm_since: 0,
+            evicted_at: 0,
+            capacity: Default::default(),
             replay: None,
         }
     }
@@ -145,6 +162,9 @@ impl Simulation {
             TrafficEvent::ChangePhase { app } => self.change_phase(app),
             TrafficEvent::Arrival { app, phase } => self.next_arrival(app, phase),
             TrafficEvent::ReplayedArrival => self.next_replayed_arrival(),
+            TrafficEvent::BeginSteadyDemand => self.begin_steady_demand(),
+            TrafficEvent::SteadyArrival { app } => self.send_steady_request(app),
+            TrafficEvent::PoolServerBooted { server } => self.boot_pool_server(server),
             TrafficEvent::ReportDemand { server } => self.report_demand(server),
             TrafficEvent::ExpireHeld { server, app } => self.expire_held(server, app),
             TrafficEvent::Loaded { attempt } => self.program_loaded(attempt),

@@ -12,6 +12,7 @@ use crate::chaos::simulation::Simulation;
 
 /// A new leader waits 10 s for nodes, and a lost node is noticed after 5 s.
 const RECOVERY_MS: u64 = 15_000;
+const LONGEST_FAULT_MS: u64 = 25_000;
 const DRAIN_DEADLINE_MS: u64 = 120_000;
 
 impl Simulation {
@@ -19,7 +20,8 @@ impl Simulation {
         if !self.faults_active() {
             return;
         }
-        let server = self.traffic.random.below(self.servers.len() as u64) as usize;
+        let of_pool = if self.has_capacity_workload() { super::POOL_SERVERS as usize } else { 0 };
+        let server = self.traffic.random.below((self.servers.len() - of_pool) as u64) as usize;
         let length = self.traffic.random.between(5_000, 40_000);
         match self.traffic.random.below(100) {
             0..25 => self.release_app(),
@@ -123,6 +125,15 @@ impl Simulation {
             *self.traffic.power_losses.entry(server).or_default() += 1;
             self.crash_server(server);
             self.schedule_in(length, SimulationEvent::Boot { server });
+        }
+    }
+
+    /// Call it when `fault_injector` has begun a fault. It does not say what that has changed.
+    pub(crate) fn note_injected_fault(&mut self) {
+        self.note_failure("a fault is injected", 0, LONGEST_FAULT_MS);
+        self.traffic.calm_since = self.now;
+        for app in &mut self.traffic.apps {
+            (app.record.was_changed, app.record.has_started_once) = (true, false);
         }
     }
 

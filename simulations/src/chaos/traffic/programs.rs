@@ -16,6 +16,8 @@ use crate::chaos::standby::ProcessStandby;
 const NEXT_JOB_MS: u64 = 20;
 /// A worker looks into an empty queue this often.
 const POLL_MS: u64 = 500;
+/// Longer than any run.
+const NEVER_MS: u64 = 100_000_000;
 const IDLE_CPU_MILLI: u64 = 2;
 /// Timeout of the apps' health checks.
 const CHECK_TIMEOUT_MS: u64 = 1_000;
@@ -42,7 +44,7 @@ pub(super) struct RunningProgram {
     pub(super) busy_at: u64,
     /// When the leader began to retire it, and the code of the reason.
     pub(super) retired: Option<(u64, String)>,
-    /// Its last retirement was a preemption.
+    /// A higher priority or a `min` has booked its capacity, so its work may be cut.
     pub(super) is_preempted: bool,
     /// When the leader last ordered it into standby.
     pub(super) standby_ordered_at: Option<u64>,
@@ -112,7 +114,11 @@ impl Simulation {
     pub(crate) fn start_program(&mut self, server: ServerIndex, attempt: Attempt, spec: agent::SpecDigest) {
         let name = self.specs.get(&spec).map(|spec| &spec.name);
         let Some(app) = self.traffic.apps.iter().position(|app| Some(&app.spec.name) == name) else { return };
-        let (now, program) = (self.now, self.traffic.apps[app].program);
+        let (now, mut program) = (self.now, self.traffic.apps[app].program);
+        if program.hangs_permille > 0 && self.faults_active() && self.traffic.random.permille(program.hangs_permille) {
+            self.counts.count("starts that hang");
+            program.start_ms = NEVER_MS;
+        }
         let running = RunningProgram {
             app,
             server,
@@ -273,6 +279,15 @@ impl Simulation {
             Some(running) => running.is_mark_watched = true,
             None => self.schedule_runtime_event(server, 2, RuntimeEvent::WorkerSampled { attempt, silent_ms }),
         }
+    }
+
+    pub(crate) fn stop_time(&self, attempt: Attempt) -> u64 {
+        self.traffic.programs.get(&attempt).map_or(0, |running| running.program.stop_ms)
+    }
+
+    pub(crate) fn was_evicted(&self, attempt: Attempt) -> bool {
+        let retired = self.traffic.programs.get(&attempt).and_then(|running| running.retired.as_ref());
+        retired.is_some_and(|(_, code)| code == bellows_types::reason::ROOM)
     }
 
     pub(crate) fn has_answered(&self, attempt: Attempt) -> bool {

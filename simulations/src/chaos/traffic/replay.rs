@@ -62,6 +62,8 @@ pub fn replay(app: &ReplayedApp, arrivals: &[u64], until: u64) -> Result<ReplayO
         work_ms: app.service_time.0,
         variation_ms: 0,
         long_permille: 0,
+        hangs_permille: 0,
+        stop_ms: 0,
     };
     simulation.traffic.apps = vec![SimulatedApp::new(runnable(&app.spec), program, ClientLoad::default())];
     let outcome = ReplayOutcome { latencies: vec![None; arrivals.len()], ..ReplayOutcome::default() };

@@ -20,6 +20,8 @@ pub(super) enum RequestSender {
     Client,
     /// A replica that works on this other request.
     Caller(RequestNumber),
+    /// A client that sends its next request when this one has ended.
+    Steady,
     /// The arrival with this index.
     Replay(usize),
 }
@@ -51,7 +53,14 @@ impl Simulation {
         let Some(id) = self.app_id(app).filter(|_| self.servers[origin].agent.is_some()) else { return false };
         self.counts.count("requests sent to apps");
         self.note_arrival(app);
-        let (tracked, decision) = self.with_balancer(origin, id, |balancer, now| balancer.arrive(now, agent::Bytes(0)));
+        let caller = match requester {
+            RequestSender::Caller(number) => self.traffic.requests.get(&number).map(|request| request.id),
+            _ => None,
+        };
+        let (tracked, decision) = self.with_balancer(origin, id, |balancer, now| {
+            caller.into_iter().for_each(|caller| balancer.note_caller(now, caller));
+            balancer.arrive(now, agent::Bytes(0))
+        });
         self.traffic.last_request += 1;
         let number = self.traffic.last_request;
         let request = OpenRequest {
@@ -198,6 +207,7 @@ impl Simulation {
         }
         match request.requester {
             RequestSender::Client => {}
+            RequestSender::Steady => self.repeat_steady_request(request.app, outcome == RequestOutcome::Answered),
             RequestSender::Caller(caller) => {
                 let has_failed = outcome != RequestOutcome::Answered || request.has_failed_call;
                 self.traffic.requests.entry(caller).and_modify(|caller| caller.has_failed_call = has_failed);

@@ -21,7 +21,7 @@ use super::start::start_on;
 use super::workers::is_only_moved;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
-use crate::placement::own_room::keep_while_freed;
+use crate::plan::bookings::keep_while_freed;
 use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::placement::StartReason;
 use crate::state::rebalance::RunningMove;

@@ -2,17 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::placement::own_room::kept_on;
 use crate::placement::succession::room_of_predecessor;
 use bellows_types::app::DisruptionBudget;
 use bellows_types::{Activity, AppId, NodeId, Permille, Reason, Resources};
 
+use crate::capacity::ledger::unbooked;
 use crate::context::ClusterView;
 use crate::model::App;
 use crate::model::command::NodeState;
 use crate::placement::filters::out_of_service;
 use crate::placement::measured::placed_resources;
-use crate::placement::promises::{is_promised, leaves_promised_room};
 use crate::plan::retire::may_retire;
 use crate::plan::victims::{SpreadDomain, spread_domain, spread_of};
 use crate::state::app::AppStatus;
@@ -104,14 +103,14 @@ pub(super) fn is_in_service(view: &ClusterView<'_>, node: NodeId, status: &NodeS
 
 impl<'a> Projection<'a> {
     pub fn new(view: ClusterView<'a>, scope: RebalanceScope) -> Self {
-        let project = |status: &NodeStatus| ProjectedNode {
+        let project = |node, status: &NodeStatus| ProjectedNode {
             capacity: status.facts.capacity,
             reserved: status.reserved,
-            free: status.free(),
+            free: unbooked(&view, node),
             used: status.measured.used,
         };
         let serving = view.state.nodes().filter(|(node, status)| is_in_service(&view, *node, status));
-        let mut nodes: BTreeMap<_, _> = serving.map(|(node, status)| (node, project(status))).collect();
+        let mut nodes: BTreeMap<_, _> = serving.map(|(node, status)| (node, project(node, status))).collect();
         let changing = view.state.apps.iter().filter(|(_, status)| status.counts.leaving() > 0);
         let changing = changing.filter(|(app, _)| room_of_predecessor(&view, **app) == Resources::default());
         for (_, replica) in
@@ -202,15 +201,13 @@ impl<'a> Projection<'a> {
         let arrived = self.arrived.get(&(app, to)).copied().unwrap_or(0);
         let load = node.load_with(replica.observed.used);
         let size = placed_resources(view, app, declared.serving());
-        let with_earlier_moves = size + (status.free() - node.free);
         to != replica.node
-            && (size + kept_on(view, to, app)).fits(&node.free)
+            && size.fits(&node.free)
             && most.is_none_or(|most| load < most && !status.is_overloaded(load))
             && spec.max_per_node.is_none_or(|limit| view.replicas_on(app, to) + arrived < limit)
             && status.distrust() + backoff.distrust(to, view.now) == 0
             && !backoff.is_full(to, view.now)
             && out_of_service(view, to, spec).is_none()
-            && (!is_promised(view, to, app) || leaves_promised_room(view, to, app, with_earlier_moves))
             && self.keeps_spread(replica, to)
     }
 

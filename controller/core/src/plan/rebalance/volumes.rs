@@ -9,7 +9,6 @@ use super::projection::{MoveCause, PlannedMove, Projection, RebalanceScope};
 use crate::context::ClusterView;
 use crate::placement::filters::out_of_service;
 use crate::placement::measured::placed_resources;
-use crate::placement::own_room::kept_on;
 use crate::placement::succession::room_of_predecessor;
 use crate::state::replica::{Replica, ReplicaSlot};
 
@@ -76,8 +75,7 @@ fn take_other_place(
         return true;
     }
     let with_replica = |node: &NodeId| taken.get(node).copied().unwrap_or_default() + replica.resources;
-    let has_room =
-        |node: &NodeId| (with_replica(node) + kept_on(&view, *node, replica.app)).fits(&projection.nodes[node].free);
+    let has_room = |node: &NodeId| with_replica(node).fits(&projection.nodes[node].free);
     let nodes: Vec<NodeId> = projection.nodes.keys().copied().filter(has_room).collect();
     let found = nodes.into_iter().find(|node| projection.accepts(*node, replica, None));
     found.inspect(|node| *taken.entry(*node).or_default() += replica.resources).is_some()

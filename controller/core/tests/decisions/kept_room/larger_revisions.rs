@@ -32,8 +32,9 @@ fn the_additional_room_is_kept_while_the_old_replica_stops() {
         cluster.request(scale("web", 4));
         disturb(&mut cluster);
         cluster.run(Millis(2_000));
-        let kept = KeptRoom { app: cluster.app("db"), total: larger(1_500).resources, open_to: Vec::new() };
-        assert_eq!(cluster.agents[&HOME].kept, [kept]);
+        let sources = cluster.running(cluster.app("db"));
+        let kept = AppBooking { app: cluster.app("db"), total: larger(1_500).resources, sources };
+        assert_eq!(cluster.agents[&HOME].facts.bookings, [kept]);
         cluster.run(Millis(10_000));
         assert_eq!((serves(&cluster, "two"), count(&cluster, "web")), (true, 1));
     }

@@ -3,11 +3,11 @@
 use super::*;
 
 #[test]
-fn no_further_standby_or_working_replica_ends_meanwhile() {
+fn no_further_standby_replica_ends_meanwhile() {
     let (mut cluster, web) = cluster_with(4, |bounds| (bounds.min, bounds.standby.replicas) = (1, 3));
     assert_eq!(counts(&cluster, web), (1, 3));
     cluster.agents.entry(NODE).or_default().stop_takes = Millis(25_000);
-    let mut large = AppSpec { priority: 1, ..app("large", 1) };
+    let mut large = app("large", 1);
     large.resources.memory = cluster.core.view().cluster().expect("it leads").free_on(NODE).memory + Bytes(1 << 20);
     cluster.request(apply(large));
     cluster.run(Millis(40_000));

@@ -62,7 +62,6 @@ pub struct FakeAgent {
     /// Counts of its ingress, by app.
     pub traffic: BTreeMap<AppId, AppTraffic>,
     pub allowances: Vec<Allowance>,
-    pub kept: Vec<bellows_types::KeptRoom>,
     pub allowances_version: u64,
     /// The leader does not know yet that the agent has that version.
     pub unconfirmed: bool,
@@ -376,7 +375,9 @@ impl FakeAgent {
     /// Starts a replica for waiting requests if there is an allowance. The leader gets the report before the request counts.
     pub fn start_by_allowance(&mut self, now: Timestamp, app: AppId, held: u32) -> Option<AgentReport> {
         let starting = self.replicas.values().any(|replica| replica.report.app == app && !replica.report.ready);
-        let at = self.allowances.iter().position(|one| one.app == app).filter(|_| held > 0 && !starting)?;
+        let is_booked = self.facts.bookings.iter().any(|booking| booking.app != app);
+        let at =
+            self.allowances.iter().position(|one| one.app == app).filter(|_| held > 0 && !starting && !is_booked)?;
         let Allowance { id, app, revision, digest } = self.allowances.remove(at);
         let reason = Reason::new("allowance", "a request waited here");
         let (lifecycle, reserved) = (Lifecycle::Starting, super::app::resources(500, 128));

@@ -15,6 +15,11 @@ pub fn resources(cpu: u64, mebibytes: u64) -> Resources {
     Resources { cpu: CpuMilli(cpu), memory: Bytes(mebibytes << 20) }
 }
 
+/// Returns this much CPU, with memory in the proportion of [`app`]. CPU can be borrowed, so it alone fills no node.
+pub fn sized(cpu: u64) -> Resources {
+    Resources { cpu: CpuMilli(cpu), memory: Bytes(cpu * (128 << 20) / 500) }
+}
+
 pub fn app(name: &str, replicas: u32) -> AppSpec {
     AppSpec {
         name: name.to_owned(),

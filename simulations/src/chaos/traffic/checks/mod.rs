@@ -2,12 +2,15 @@
 //!
 //! Each file checks at one kind of moment: a refused request, a start, a stop, or twice a second.
 
+mod bookings;
+mod capacity;
 mod periodic;
 mod refusals;
 mod standby;
 mod starts;
 mod stops;
 
+use bellows_core::model::command::NodeState;
 use bellows_types::units::Resources;
 
 use super::AppIndex;
@@ -33,10 +36,7 @@ pub(super) struct AppRecord {
     had_idle_replica_at: u64,
     /// The last start that did not replace a replica.
     last_growth: u64,
-    /// Since when it has had requests and no replica.
-    unserved_since: Option<u64>,
-    /// Since when it has had requests and no replica, although room could be made.
-    denied_since: Option<u64>,
+    capacity: capacity::CapacityRecord,
     /// It has answered a request that waited neither for a stall nor for a start.
     pub(super) has_answered: bool,
     /// Since when it has had much more work than its replicas can do.
@@ -67,7 +67,8 @@ impl Simulation {
 
     /// Returns whether no failure has affected the time from `since` on.
     pub(super) fn is_undisturbed(&self, since: u64) -> bool {
-        since >= self.traffic.disturbed_until
+        // Only the capacity workload has faults that the operator does not cause.
+        since >= self.traffic.disturbed_until && (!self.has_capacity_workload() || self.is_calm_since(since))
     }
 
     fn require_of_app(&mut self, holds: bool, invariant: u32, app: AppIndex, text: impl FnOnce() -> String) {
@@ -81,7 +82,14 @@ impl Simulation {
 
     /// Returns the servers that take new replicas.
     fn open_servers(&self) -> impl Iterator<Item = ServerIndex> {
-        (0..self.servers.len()).filter(|server| self.servers[*server].on && self.traffic.drained != Some(*server))
+        let model = self.leader().map(|leader| self.controllers[leader].core.model());
+        // A pool drains its servers without the operator.
+        let is_closed = move |server: ServerIndex| {
+            let declared = model.zip(self.servers[server].node).map(|(model, node)| model.nodes.get(&node));
+            declared.is_some_and(|declared| declared.is_none_or(|node| node.state != NodeState::Active))
+        };
+        (0..self.servers.len())
+            .filter(move |server| self.servers[*server].on && self.traffic.drained != Some(*server) && !is_closed(*server))
     }
 
     fn free_room(&self, server: ServerIndex) -> Resources {

@@ -25,11 +25,16 @@ const FALLBACK_MS: u64 = 3_000;
 impl Simulation {
     pub(in crate::chaos::traffic) fn observe_apps(&mut self) {
         self.note_outdated_programs();
+        self.note_use();
+        if self.has_capacity_workload() {
+            self.report_metrics();
+        }
         let mut open = vec![0; self.traffic.apps.len()];
         self.traffic.requests.values().for_each(|request| open[request.app] += 1);
         for (app, requests) in open.into_iter().enumerate() {
             self.note_settled(app, requests);
-            self.note_denial(app, requests);
+            self.check_first_replica(app);
+            self.check_booking_starts(app);
             self.check_growth(app, requests);
             self.check_shares(app);
             self.check_spread(app);
@@ -121,9 +126,8 @@ impl Simulation {
             counts.entry(domain(running.server)).and_modify(|count| *count += 1);
         }
         let fullest = counts.values().copied().max().unwrap_or(0);
-        // Moves use only free capacity, not what is kept for an app without a replica.
-        let size = self.traffic.apps[index].spec.resources;
-        let fits = |server| size.fits(&(self.free_room(server) - self.kept_for_earlier_app(server, self.now)));
+        // Moves use only free capacity, not what is booked.
+        let fits = |server| self.has_unbooked_room_for(server, index);
         let takes_more = |server| counts[&domain(server)] + spread.max_skew < fullest && fits(server);
         let is_skewed = self.is_undisturbed(self.now) && self.open_servers().any(takes_more);
         let record = &mut self.traffic.apps[index].record;
@@ -146,7 +150,7 @@ impl Simulation {
         };
         let is_judged = self.is_undisturbed(self.now) && !app.record.was_changed;
         let runs = is_judged && self.traffic.programs_of(index).any(|(_, running)| serves(running));
-        let cut_off = (0..self.servers.len()).find(|server| runs && !reaches_a_replica(*server));
+        let cut_off = (0..self.servers.len()).find(|server| runs && self.servers[*server].on && !reaches_a_replica(*server));
         if runs {
             self.counts.count("fallback routes checked");
         }

@@ -106,14 +106,6 @@ impl Simulation {
         stopping.fold(Resources::default(), |sum, one| sum + self.traffic.apps[one.app].spec.resources)
     }
 
-    /// Returns the room that wakes wait for. What the stops on their server free belongs to them.
-    pub(super) fn awaited_by_wakes(&self, server: ServerIndex) -> Resources {
-        let here = self.traffic.programs.iter().filter(|(_, one)| one.server == server);
-        let waiting =
-            here.filter(|(attempt, _)| self.standby_state(server, attempt.0) == Some(StandbyState::WaitingForStops));
-        waiting.fold(Resources::default(), |sum, (_, one)| sum + self.traffic.apps[one.app].spec.resources)
-    }
-
     /// Counts the growth of the other standby replicas and their shutdowns, as their agent does.
     fn has_room_to_wake(&self, running: &RunningProgram) -> bool {
         let server = &self.servers[running.server];
@@ -121,5 +113,6 @@ impl Simulation {
         needed.memory = needed.memory.max(used.memory);
         needed += self.shutting_down_in_standby(running.server);
         (needed + self.traffic.apps[running.app].spec.resources).fits(&server.capacity)
+            && server.bookings.iter().all(|booking| Some(booking.app) == self.app_id(running.app))
     }
 }

@@ -34,8 +34,9 @@ impl Simulation {
             _ if running.retired.is_some() => {}
             _ => {
                 running.retired = Some((self.now, order.reason.code.clone()));
-                running.is_preempted =
-                    ["its minimum", "a higher priority"].iter().any(|end| order.reason.text.ends_with(end));
+                if order.reason.code == "room" {
+                    self.traffic.evicted_at = self.now;
+                }
                 let app = running.app;
                 self.event_log.note(self.now, "replica of an app is retired", app as u64, order.replica.counter);
                 let enters_standby = running.standby_ordered_at.is_some_and(|at| self.now <= at + MESSAGE_MS);
@@ -62,16 +63,13 @@ impl Simulation {
         let is_known = |at: &&u64| **at + MESSAGE_MS <= now && self.is_undisturbed(**at);
         let used = app.record.arrivals.iter().rfind(is_known).copied().filter(|at| left == 0 && now < at + grace);
         // A replica that has waited for room is younger than the demand for it.
-        let is_early = now + HEARTBEAT_MS < app.record.last_growth + grace && !self.is_cluster_small();
+        let has_waited = app.record.capacity.lacked_room_at + HEARTBEAT_MS >= app.record.last_growth;
+        let is_early = now + HEARTBEAT_MS < app.record.last_growth + grace && !has_waited;
         let age = now - app.record.last_growth;
         let overloaded = app.record.overloaded_since.filter(|since| since + 2 * HEARTBEAT_MS <= now);
         self.require_of_app(used.is_none(), 38, index, || format!("it goes to zero, and had a request at {used:?}"));
         self.require_of_app(!is_early, 39, index, || format!("it shrinks {age} ms after it has grown"));
         self.require_of_app(overloaded.is_none(), 40, index, || format!("it shrinks, overloaded since {overloaded:?}"));
-    }
-
-    pub(super) fn is_cluster_small(&self) -> bool {
-        self.servers.iter().map(|server| server.capacity.cpu.0).sum::<u64>() < 30_000
     }
 
     pub(in crate::chaos::traffic) fn check_stop_signal(&mut self, attempt: Attempt) {

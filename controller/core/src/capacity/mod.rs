@@ -1,0 +1,4 @@
+//! Reads ranks and ledgers from the state. `plan::claims` and `plan::bookings` decide with them.
+
+pub mod ledger;
+pub mod ranks;

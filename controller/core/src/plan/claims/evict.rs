@@ -1,0 +1,99 @@
+//! Books capacity for a claim, and retires the replicas that hold it.
+
+use bellows_types::capacity::Rank;
+use bellows_types::reason::{ROOM, Reason};
+use bellows_types::{AppId, ReplicaId};
+
+use super::claim::{Claim, OverdueBooking};
+use super::offers::{Harm, Holder, Offer};
+use super::search::Choice;
+use crate::autoscale::evaluate::lower_wanted_to_running;
+use crate::context::{ClusterView, LeaderContext};
+use crate::plan::retire::{retire, stop_now};
+use crate::plan::workers::{may_cut, uncut_deadline};
+use crate::plan::{failures, trial};
+use crate::state::bookings::{Booking, BookingId, BookingPurpose};
+use crate::state::replica::{ReplicaRole, ReplicaSlot, RetirementCause};
+
+pub fn book(ctx: &mut LeaderContext<'_>, claim: Claim, choice: Choice) {
+    let mut sources: Vec<ReplicaId> = Vec::new();
+    for offer in &choice.taken {
+        match offer.holder {
+            Holder::Leaving(id) => sources.push(id),
+            Holder::Booking(id) => sources.extend(ctx.state.cancel_booking(id).into_iter().flat_map(|one| one.sources)),
+            Holder::Replica(slot) => {
+                sources.push(ctx.state.replicas.at(slot).id);
+                evict(ctx, claim, offer, slot);
+            }
+        }
+        ctx.state.to_plan.insert(offer.app);
+    }
+
+    let own = ctx.state.bookings.on(choice.node).map(|(id, _)| id).filter(|id| claim.replaces(&ctx.view(), *id));
+    let replaced: Vec<BookingId> = own.chain(claim.overdue.map(|overdue| overdue.id)).collect();
+    replaced.into_iter().for_each(|id| drop(ctx.state.cancel_booking(id)));
+
+    let purpose = if claim.is_trial { BookingPurpose::Trial } else { BookingPurpose::Replica };
+    let retries = claim.overdue.map_or(0, |overdue| overdue.retries.saturating_add(overdue.is_late.into()));
+    ctx.state.book(choice.node, Booking { sources, retries, ..Booking::new(claim.app, purpose, choice.size, ctx.now) });
+    ctx.state.hold_requests_longer(claim.app);
+    ctx.state.to_plan.insert(claim.app);
+}
+
+fn evict(ctx: &mut LeaderContext<'_>, claim: Claim, offer: &Offer, slot: ReplicaSlot) {
+    let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
+    let (node, role, is_standby) = (replica.node, replica.role, replica.is_standby());
+    let claimant = name_for(&view, claim.app, offer.app);
+    let own_rank = if is_standby { "is in standby".to_owned() } else { format!("ranks as {}", offer.cost.rank) };
+    let text = format!("{claimant} needs its capacity for a replica that ranks as {}, and it {own_rank}", claim.rank);
+
+    // Without the right to cut its work, the replica is retired as in a scale-down.
+    let is_working = offer.cost.harm == Harm::Working;
+    let (cause, deadline) = match is_working && may_cut(&view, claim.app, offer.app) {
+        _ if !role.gets_requests() => (RetirementCause::Outdated, None),
+        true => (RetirementCause::Preempted, None),
+        false => (RetirementCause::Surplus, is_working.then(|| uncut_deadline(&view, replica))),
+    };
+    trial::accept_first_revision(ctx, offer.app, slot);
+    retire(ctx, slot, cause, Reason::new(ROOM, text), deadline);
+
+    if role == ReplicaRole::Trial && offer.cost.rank == Rank::Surplus {
+        // The next test replica must not take the capacity back.
+        failures::note_crash(ctx, offer.app, node, role);
+    } else if offer.cost.rank.is_unused() && !is_standby {
+        lower_wanted_to_running(ctx, offer.app, &format!("{claimant} needs the capacity of an unused replica"));
+    }
+}
+
+/// Returns how the tenant of `reader` may know an app.
+fn name_for(view: &ClusterView<'_>, app: AppId, reader: AppId) -> String {
+    let spec = |app: AppId| view.model.apps.get(&app).map(|declared| &declared.current.spec);
+    match spec(app).zip(spec(reader)) {
+        Some((named, own)) if named.tenant == own.tenant => format!("app {}", named.name),
+        _ => "another app".to_owned(),
+    }
+}
+
+/// Returns the sources of a late booking whose requests get no answers, and whose apps call the booking's app.
+pub fn stalled_callers(view: &ClusterView<'_>, overdue: OverdueBooking) -> Vec<ReplicaSlot> {
+    let Some(booking) = view.state.bookings.get(overdue.id).filter(|_| overdue.is_late) else { return Vec::new() };
+    let callee = view.state.apps.get(&booking.app).filter(|status| status.counts.staying() == 0);
+    let is_stalled_caller = |app: AppId| {
+        callee.is_some_and(|callee| callee.callers.in_use.contains(&app))
+            && view.state.apps.get(&app).is_some_and(|status| status.requests.is_stalled(view.now))
+    };
+    let sources = booking.sources.iter().filter_map(|id| view.state.replicas.find(*id));
+    let is_cut = |slot: &ReplicaSlot| {
+        let replica = view.state.replicas.at(*slot);
+        !replica.is_stopping() && !replica.observed.busy_mark && is_stalled_caller(replica.app)
+    };
+    sources.filter(is_cut).collect()
+}
+
+/// Stops stalled callers, and lets the booking wait for them anew.
+pub fn cut(ctx: &mut LeaderContext<'_>, id: BookingId, stalled: Vec<ReplicaSlot>) {
+    stalled.into_iter().for_each(|slot| stop_now(ctx, slot));
+    if let Some(booking) = ctx.state.bookings.get_mut(id) {
+        booking.since = ctx.now;
+    }
+}

@@ -1,0 +1,16 @@
+//! What the callers of an app need from it. `autoscale::callers` computes it.
+
+use std::collections::BTreeSet;
+
+use bellows_types::AppId;
+use serde::Serialize;
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct CallerNeeds {
+    /// The apps of its tenant that have demand and call it, directly or through others.
+    pub in_use: BTreeSet<AppId>,
+    /// The highest priority among them.
+    pub priority: Option<i32>,
+    /// One of them grows or waits for capacity, so the app must have a replica.
+    pub requires_replica: bool,
+}

@@ -1,0 +1,65 @@
+//! An app that others call gets its first replica, whatever they grow to.
+
+use bellows_core::ids::AppId;
+use bellows_types::{AppSpec, Millis};
+
+use crate::room::{NODE, cluster_with_room_for, counts, declare, grow, spec};
+use crate::support::TestCluster;
+use crate::support::app::apply;
+
+fn call(cluster: &mut TestCluster, caller: AppId, callee: AppId, held: u32) {
+    cluster.hold(NODE, callee, 0, 0);
+    cluster.agents.entry(NODE).or_default().traffic.entry(callee).and_modify(|counts| counts.callers = vec![caller]);
+    cluster.hold(NODE, callee, held, held.into());
+}
+
+#[test]
+fn a_chain_of_known_callees_starts_when_its_caller_grows() {
+    let mut cluster = cluster_with_room_for(5);
+    let [db, api] = ["db", "api"].map(|name| declare(&mut cluster, name, |_| {}));
+    let mut web = AppSpec { priority: 1, ..spec("web", |_| {}) };
+    web.release.depends_on = vec!["api".to_owned()];
+    cluster.request(apply(web));
+    let web = cluster.app("web");
+    call(&mut cluster, api, db, 0);
+    cluster.run(Millis(60_000));
+
+    cluster.hold(NODE, web, 1, 1);
+    cluster.run(Millis(3_000));
+    assert_eq!(counts(&cluster, [web, api, db]), [1, 0, 0]);
+    cluster.hold(NODE, web, 9, 9);
+    cluster.run(Millis(3_000));
+    assert_eq!(counts(&cluster, [web, api, db]), [3, 1, 1]);
+}
+
+#[test]
+fn a_call_that_a_busy_app_does_not_repeat_is_forgotten() {
+    let mut cluster = cluster_with_room_for(5);
+    let [web, mail] = ["web", "mail"].map(|name| declare(&mut cluster, name, |_| {}));
+    call(&mut cluster, web, mail, 0);
+    cluster.hold(NODE, web, 1, 1);
+    cluster.run(Millis(31_000));
+    cluster.hold(NODE, web, 3, 3);
+    cluster.run(Millis(3_000));
+    assert_eq!(counts(&cluster, [web, mail]), [3, 0]);
+}
+
+#[test]
+fn a_stalled_caller_is_cut_for_its_callee_within_a_tenant() {
+    // The callee's tenant, answers in each second, and the replicas of caller and callee.
+    for (tenant, answers, expected) in [("default", 0, [3, 1]), ("default", 1, [4, 0]), ("other", 0, [4, 0])] {
+        let mut cluster = cluster_with_room_for(4);
+        let front = declare(&mut cluster, "front", |_| {});
+        cluster.request(apply(AppSpec { tenant: tenant.to_owned(), ..spec("back", |bounds| bounds.max = 1) }));
+        let back = AppId(front.0 + 1);
+        grow(&mut cluster, front, 4);
+        cluster.set_in_flight(5, |replica| replica.report.app == front);
+        call(&mut cluster, front, back, 20);
+        for second in 0..7 {
+            assert!(second > 4 || counts(&cluster, [front, back]) == [4, 0], "nothing is cut before 5 s");
+            cluster.forward(NODE, front, 20, second * answers);
+            cluster.run(Millis(1_000));
+        }
+        assert_eq!(counts(&cluster, [front, back]), expected, "{tenant}, {answers}");
+    }
+}

@@ -1,0 +1,115 @@
+//! The rules of a full cluster: what each rank takes, what it leaves, and how `explain` says that.
+
+use bellows_core::ids::AppId;
+use bellows_types::capability::RANKS;
+use bellows_types::{AppSpec, Millis};
+
+use crate::room::{NODE, cluster_with_room_for, counts, declare, is_served, spec};
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, resources, sized};
+
+/// Declares an app whose load requires 20 replicas.
+fn hungry(cluster: &mut TestCluster, name: &str, cpu: u64) -> AppId {
+    cluster.request(apply(AppSpec { resources: sized(cpu), ..spec(name, |bounds| bounds.max = 20) }));
+    let app = cluster.app(name);
+    cluster.hold(NODE, app, 20, 20);
+    cluster.run(Millis(5_000));
+    app
+}
+
+fn explained(cluster: &TestCluster, app: AppId) -> String {
+    format!("{:?}", cluster.core.view().explain_app(app))
+}
+
+#[test]
+fn equals_share_growth_by_memory_and_then_come_to_rest() {
+    let mut cluster = cluster_with_room_for(11);
+    let apps = [hungry(&mut cluster, "small", 500), hungry(&mut cluster, "large", 1_000)];
+    assert_eq!(counts(&cluster, apps), [5, 3]);
+    let before = apps.map(|app| cluster.running(app));
+    cluster.run(Millis(60_000));
+    assert_eq!(apps.map(|app| cluster.running(app)), before);
+}
+
+#[test]
+fn a_new_node_is_shared_without_stopping_a_replica() {
+    let mut cluster = cluster_with_room_for(2);
+    let apps = [hungry(&mut cluster, "one", 500), hungry(&mut cluster, "other", 500)];
+    cluster.events.clear();
+    cluster.join("n2", sized(3_000), Default::default());
+    cluster.run(Millis(3_000));
+    assert_eq!(counts(&cluster, apps), [4, 4]);
+    assert!(cluster.events.iter().all(|event| event.reason.code != "room"));
+}
+
+#[test]
+fn growth_gets_a_resting_replica_only_after_30_s() {
+    let mut cluster = cluster_with_room_for(3);
+    let rare = declare(&mut cluster, "rare", |_| {});
+    cluster.request(apply(spec("busy", |bounds| bounds.min = 1)));
+    assert!(is_served(&mut cluster, rare));
+    let busy = hungry(&mut cluster, "busy", 500);
+    cluster.run(Millis(20_000));
+    assert_eq!(counts(&cluster, [rare, busy]), [1, 2]);
+    let text = explained(&cluster, busy);
+    assert!(text.contains("ranks as growth (256 MiB above base) at priority 0"), "{text}");
+    assert!(text.contains("the lowest of them ranks as resting"), "{text}");
+    cluster.run(Millis(7_000));
+    assert_eq!(counts(&cluster, [rare, busy]), [0, 3]);
+}
+
+#[test]
+fn a_first_replica_borrows_cpu_unless_the_agent_is_too_old() {
+    for (is_old, expected) in [(false, 1), (true, 0)] {
+        let mut cluster = TestCluster::new(Default::default());
+        cluster.join("n1", resources(1_000, 8_192), Default::default());
+        cluster.agents.entry(NODE).or_default().facts.capabilities.retain(|name| !is_old || name != RANKS);
+        cluster.disconnect(NODE);
+        cluster.request(apply(app("fixed", 2)));
+        cluster.run(Millis(3_000));
+        let web = hungry(&mut cluster, "web", 500);
+        assert_eq!(counts(&cluster, [cluster.app("fixed"), web]), [2, expected]);
+        let node = format!("{:?}", cluster.core.view().explain_node(NODE));
+        assert_eq!(node.contains("500m CPU more is reserved than it has"), !is_old, "{node}");
+    }
+}
+
+#[test]
+fn a_first_replica_does_not_wait_for_the_cpu_of_a_victim_and_the_victim_stays_parked() {
+    let mut cluster = TestCluster::new(Default::default());
+    cluster.join("n1", resources(1_000, 8_192), Default::default());
+    let busy = hungry(&mut cluster, "busy", 500);
+    cluster.set_in_flight(1, |_| true);
+    let web = declare(&mut cluster, "web", |_| {});
+    assert!(is_served(&mut cluster, web));
+    cluster.set_in_flight(1, |replica| replica.report.app == web);
+    cluster.run(Millis(3_000));
+    cluster.set_in_flight(0, |replica| replica.report.parked);
+    cluster.run(Millis(3_000));
+    assert_eq!(counts(&cluster, [busy, web]), [1, 1]);
+}
+
+#[test]
+fn explain_names_the_outages_that_the_rules_leave() {
+    let mut cluster = cluster_with_room_for(2);
+    cluster.join("n2", sized(1_000), Default::default());
+    cluster.request(apply(AppSpec { max_per_node: Some(1), ..app("fixed", 2) }));
+    for (cpu, replicas, expected) in [(1_000, 1, "scattered over several nodes"), (500, 3, "needs is held by replicas")]
+    {
+        cluster.request(apply(AppSpec { resources: sized(cpu), ..app("web", replicas) }));
+        cluster.run(Millis(3_000));
+        let text = explained(&cluster, cluster.app("web"));
+        assert!(text.contains(expected) && text.contains("the lowest of them ranks as base at priority 0"), "{text}");
+    }
+
+    let mut cluster = cluster_with_room_for(1);
+    let [slow, web] = ["slow", "web"].map(|name| declare(&mut cluster, name, |_| {}));
+    assert!(is_served(&mut cluster, slow));
+    cluster.agents.entry(NODE).or_default().stop_takes = Millis(60_000);
+    cluster.hold(NODE, web, 1, 1);
+    cluster.run(Millis(10_000));
+    let text = explained(&cluster, web);
+    assert!(text.contains("no other replica can free it sooner"), "{text}");
+    let lost = "app web needs its capacity for a replica that ranks as base at priority 0, and it ranks as resting";
+    assert!(cluster.events.iter().any(|event| event.reason.text.contains(lost)));
+}

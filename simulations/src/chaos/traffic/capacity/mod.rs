@@ -1,0 +1,69 @@
+//! The workload for clusters that are too small. It draws traffic, priorities, metrics, volumes, standby, hanging
+//! starts, call chains, quotas, pools and all faults together.
+//!
+//! After the faults the demand stays constant for a while, and the cluster must come to rest. `checks::capacity` judges.
+
+mod apps;
+mod metrics;
+mod pool;
+
+use std::collections::BTreeMap;
+
+use bellows_core::state::metrics::MetricAssignment;
+use bellows_types::AppId;
+
+pub(crate) use apps::{QUOTA_TENANT, draw_small_cluster, has_quota, quota};
+pub(super) use apps::draw_competing_apps;
+pub(crate) use pool::{POOL_SERVERS, draw_pools};
+
+use super::requests::RequestSender;
+use super::{AppIndex, TrafficEvent};
+use crate::chaos::network::StreamIndex;
+use crate::chaos::simulation::Simulation;
+use crate::chaos::traffic::apps::WorkKind;
+
+/// The cluster has this long to come to rest under constant demand.
+pub(super) const LONGEST_UNREST_MS: u64 = 600_000;
+/// Longer than a replica rests, and than requests are held.
+pub(super) const REST_MS: u64 = 70_000;
+/// A client with constant demand sends its next request this long after a failure.
+const RETRY_MS: u64 = 100;
+
+#[derive(Default)]
+pub(crate) struct CapacityWorkload {
+    /// The stream on which each app's metrics are to be reported.
+    readers: BTreeMap<AppId, (StreamIndex, MetricAssignment)>,
+    /// Until then the queue of the workers does not answer.
+    metric_fails_until: u64,
+    /// Since when the demand has been constant.
+    pub(super) steady_since: Option<u64>,
+}
+
+impl Simulation {
+    /// Lets some of the apps have a fixed number of clients, each of which always has one request open.
+    pub(super) fn begin_steady_demand(&mut self) {
+        self.event_log.note(self.now, "demand is constant", 0, 0);
+        self.traffic.capacity.steady_since = Some(self.now);
+        for index in 0..self.traffic.apps.len() {
+            let clients = self.traffic.random.pick(&[0, 0, 1, 1, 3, 8]).unwrap_or_default();
+            let app = &mut self.traffic.apps[index];
+            // This also ends the arrivals of the earlier phase.
+            app.phase += if app.is_active() == (clients > 0) { 2 } else { 1 };
+            app.program.variation_ms = 0;
+            if !matches!(app.program.work, WorkKind::Jobs { .. }) {
+                (0..clients).for_each(|_| self.send_steady_request(index));
+            }
+        }
+    }
+
+    pub(super) fn send_steady_request(&mut self, app: AppIndex) {
+        let server = self.traffic.random.below(2) as usize;
+        if !self.send_to_ingress(app, server, RequestSender::Steady) {
+            self.repeat_steady_request(app, false);
+        }
+    }
+
+    pub(super) fn repeat_steady_request(&mut self, app: AppIndex, was_answered: bool) {
+        self.traffic_at(self.now + if was_answered { 0 } else { RETRY_MS }, TrafficEvent::SteadyArrival { app });
+    }
+}

@@ -1,0 +1,130 @@
+//! Checks of what the leader books: that bookings fit, take only what they may, and end in a start.
+//!
+//! They read processes, requests, and the lists that agents get. They call no code of the planner.
+
+use std::collections::BTreeSet;
+
+use bellows_types::capacity::AppBooking;
+use bellows_types::reason::ROOM;
+use bellows_types::{AppId, Bytes, ReplicaId};
+
+use crate::chaos::event::ServerIndex;
+use crate::chaos::simulation::Simulation;
+use crate::chaos::traffic::AppIndex;
+use crate::chaos::traffic::programs::RunningProgram;
+
+/// From the end of the last source: a report, an order, an image pull and a launch. A wake may ask again after a second.
+const START_MS: u64 = 3_000;
+/// The leader knows of a request within this time.
+pub(super) const DEMAND_MS: u64 = 500;
+
+impl Simulation {
+    pub(super) fn app_index(&self, id: AppId) -> Option<AppIndex> {
+        (0..self.traffic.apps.len()).find(|index| self.app_id(*index) == Some(id))
+    }
+
+    fn memory_on(&self, server: ServerIndex, is_counted: impl Fn(ReplicaId, AppId) -> bool) -> Bytes {
+        let processes = self.servers[server].runtime.processes.iter();
+        let counted = processes.filter(|((replica, _), process)| is_counted(*replica, process.app));
+        counted.fold(Bytes(0), |sum, (_, process)| sum + process.reservation().memory)
+    }
+
+    /// Returns the memory that the bookings of other apps need beyond the processes that they have.
+    pub(super) fn booked_for_others(&self, server: ServerIndex, app: Option<AppId>) -> Bytes {
+        let bookings = &self.servers[server].bookings;
+        let is_source = |replica| bookings.iter().any(|booking| booking.sources.contains(&replica));
+        let lacking = |booking: &AppBooking| {
+            booking.total.memory - self.memory_on(server, |replica, of| of == booking.app && !is_source(replica))
+        };
+        bookings.iter().filter(|booking| Some(booking.app) != app).fold(Bytes(0), |sum, one| sum + lacking(one))
+    }
+
+    /// Call it when an agent has woken or started a replica by itself. Each source counts once.
+    pub(crate) fn check_beside_bookings(&mut self, server: ServerIndex, app: AppId, added: Bytes) {
+        let known = &self.servers[server];
+        let others = known.bookings.iter().filter(|booking| booking.app != app);
+        let sources: BTreeSet<ReplicaId> = others.flat_map(|booking| booking.sources.iter().copied()).collect();
+        let booked = self.booked_for_others(server, Some(app)) - self.memory_on(server, |replica, _| sources.contains(&replica));
+        let (used, capacity) = (known.runtime.reserved().memory + added, known.capacity.memory);
+        self.invariants.require(used + booked <= capacity, 64, || {
+            format!("{app} takes server {server} to {used} of {capacity}, and {booked} are booked: {:?}", known.bookings)
+        });
+    }
+
+    /// Call it when an agent uses an allowance.
+    pub(crate) fn note_own_start(&mut self, server: ServerIndex, replica: ReplicaId, app: AppId) {
+        self.note_borrower_without_leader(server, replica);
+        let size = self.invariants.start_terms(replica).map(|(_, size)| size).unwrap_or_default();
+        self.check_beside_bookings(server, app, size.memory);
+    }
+
+    pub(crate) fn note_borrower(&mut self, node: bellows_types::NodeId, replica: ReplicaId) {
+        self.counts.count("replicas that borrowed CPU");
+        for server in self.servers.iter_mut().filter(|server| server.node == Some(node)) {
+            server.runtime.borrowers.insert(replica);
+        }
+    }
+
+    pub(crate) fn note_borrower_without_leader(&mut self, server: ServerIndex, replica: ReplicaId) {
+        let known = &mut self.servers[server];
+        if known.agent.as_ref().is_some_and(|agent| agent.session().is_none()) {
+            known.runtime.borrowers.insert(replica);
+        }
+    }
+
+    /// Call it with each list that the leader sends. It names the victims of this step.
+    pub(crate) fn check_victims(&mut self, bookings: &[AppBooking]) {
+        for (booking, source) in bookings.iter().flat_map(|one| one.sources.iter().map(move |source| (one, *source))) {
+            self.note_right_to_cut(booking.app, source);
+            let victim = self.traffic.programs.range((source, 0)..=(source, u32::MAX)).next().map(|(_, one)| one);
+            let is_new = |one: &&RunningProgram| one.retired == Some((self.now, ROOM.to_owned()));
+            let victim = victim.filter(is_new).filter(|one| one.was_ready && !one.standby.is_out_of_service());
+            if let Some((victim, claimant)) = victim.map(|one| one.app).zip(self.app_index(booking.app)) {
+                self.counts.count("ready replicas evicted");
+                self.check_victim_kept_its_rights(victim, claimant);
+            }
+        }
+    }
+
+    fn note_right_to_cut(&mut self, claimant: AppId, source: ReplicaId) {
+        let Some(claimant) = self.app_index(claimant).map(|index| &self.traffic.apps[index]) else { return };
+        for (_, victim) in self.traffic.programs.range_mut((source, 0)..=(source, u32::MAX)) {
+            victim.is_preempted |= claimant.spec.priority > self.traffic.apps[victim.app].spec.priority || claimant.min() > 0;
+        }
+    }
+
+    fn check_victim_kept_its_rights(&mut self, index: AppIndex, claimant: AppIndex) {
+        let app = &self.traffic.apps[index];
+        let (own, other) = (app.spec.priority, self.highest_priority_of_callers(claimant));
+        // The operator's last change may not have been committed yet.
+        if own < other || index == claimant || !self.is_calm_since(self.now - DEMAND_MS) || !self.clients.open.is_empty() {
+            return;
+        }
+        let left = self.traffic.programs_of(index).filter(|(_, one)| one.retired.is_none()).count() as u32;
+        let has_lasted = |since: Option<u64>| since.is_some_and(|since| since + DEMAND_MS <= self.now);
+        let is_in_use = has_lasted(app.record.capacity.requested_since);
+        // Its requests are held, so its policy requires all of its replicas.
+        let is_short = has_lasted(app.record.capacity.held_since) && app.concurrency_target().is_some();
+        let holds = left >= app.min().max(is_in_use.into()) && !(is_short && own > other);
+        let name = self.traffic.apps[claimant].spec.name.clone();
+        self.require_of_app(holds, 65, index, || format!("with priority {own} it is left with {left} replicas by {name} ({other})"));
+    }
+
+    /// Checks that an app with held requests does not wait beside capacity that is booked for it and free.
+    pub(super) fn check_booking_starts(&mut self, index: AppIndex) {
+        let id = self.app_id(index);
+        let is_ready = |server: ServerIndex| {
+            let known = &self.servers[server];
+            let own = known.bookings.iter().find(|booking| Some(booking.app) == id);
+            let free = known.capacity.memory - known.runtime.reserved().memory - self.booked_for_others(server, id);
+            own.is_some_and(|own| self.memory_on(server, |replica, _| own.sources.contains(&replica)) == Bytes(0))
+                && self.traffic.apps[index].spec.resources.memory <= free
+        };
+        let waits = self.waits_for_first_replica(index) && self.open_servers().any(is_ready);
+        let since = &mut self.traffic.apps[index].record.capacity.booking_ready_since;
+        *since = waits.then(|| since.unwrap_or(self.now));
+        let holds = since.is_none_or(|since| self.now < since + START_MS);
+        let view = if holds { String::new() } else { self.leader_view_of(index) };
+        self.require_of_app(holds, 66, index, || format!("its booking is free, and no replica starts: {view}"));
+    }
+}
