@@ -3,7 +3,7 @@
 //! [`chaos`] simulates three controllers and fifty nodes for some hundred seconds of faults. It checks invariants after
 //! every event, and at the end that the cluster has settled.
 //!
-//! [`elastic`] simulates a leader with simple agents and a cloud, for days or for a thousand nodes.
+//! [`elastic`] simulates a leader, its agents and a cloud without a network, for days or for a thousand nodes.
 //!
 //! A run depends on its options and its seed alone: no clock, no files, no sockets, no threads within a run.
 

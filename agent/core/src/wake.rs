@@ -53,9 +53,10 @@ impl AgentCore {
         }
     }
 
+    /// This also holds if its capacity is pledged, because a request may have entered it before the swap-out began.
     fn wakes_at_once(&self, id: ReplicaId) -> bool {
         let stage = self.replicas.get(&id).and_then(ManagedReplica::stage);
-        matches!(stage, Some(Stage::Starting { .. } | Stage::SwappingOut)) && !self.is_pledged(id)
+        matches!(stage, Some(Stage::Starting { .. } | Stage::SwappingOut))
     }
 
     /// The caller has made sure that the node has room.

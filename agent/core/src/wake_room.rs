@@ -65,11 +65,7 @@ impl AgentCore {
             let may_borrow_cpu = self.may_wake_on_borrowed_cpu(id);
             let size = if may_borrow_cpu { without_cpu(needed) } else { needed };
             let shortage = ledger.shortage(size);
-            if self.is_pledged(id) && self.replicas.get(&id).is_some_and(|one| one.stage() == Some(Stage::SwappingOut))
-            {
-                // It knows what it needs only when it has given up its capacity.
-                self.keep_waiting(now, id, RoomOutlook::Soon);
-            } else if shortage == Resources::default() {
+            if shortage == Resources::default() {
                 self.replicas.entry(id).and_modify(|one| one.observed.borrows_cpu = ledger.shortage(needed).cpu.0 > 0);
                 self.wake(now, id);
             } else {

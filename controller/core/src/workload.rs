@@ -42,6 +42,7 @@ pub enum ReportedState {
 
 /// Time of the setup.
 pub const BEGIN: Timestamp = Timestamp(1_000_000_000);
+const NODE_MEMORY: Bytes = Bytes(128 << 30);
 
 impl Workload {
     /// Returns the inputs for `BEGIN`: nodes join and say hello, and apps are declared with 0 replicas.
@@ -59,7 +60,7 @@ impl Workload {
             let obeyed = Default::default();
             let agent = AgentIdentity { machine: machine(node.0), ..AgentIdentity::default() };
             inputs.push(Input::Connecting { node, session, agent, obeyed });
-            let capacity = Resources { cpu: CpuMilli(32_000), memory: Bytes(128 << 30) };
+            let capacity = Resources { cpu: CpuMilli(32_000), memory: NODE_MEMORY };
             let facts = NodeFacts { boot: "boot".to_owned(), capacity, labels: zone(node.0), ..NodeFacts::default() };
             inputs.push(Input::Hello { node, session, facts, inventory: Vec::new(), remembered: Vec::new() });
         }
@@ -80,6 +81,24 @@ impl Workload {
             let replicas = (request / own.apps + 1) * own.replicas_each;
             log.commit(Change::ScaleApp { tenant, name, replicas, expected: None })
         })
+    }
+
+    /// Returns the inputs that follow `setup` in place of `requests`. The first list fills each node with ten replicas.
+    /// The second one declares apps of different sizes, for which no replica gives up its capacity.
+    pub fn overfill(&self, waiting_apps: u32) -> (Vec<Input>, Vec<Input>) {
+        let mut log = Log { index: u64::from(self.nodes) + 1 + u64::from(self.apps) };
+        let mut declare = |app: u32, replicas: u32, memory: u64| {
+            let plain = self.spec(self.apps + app);
+            let resources = Resources { memory: Bytes(memory), ..plain.resources };
+            let spec = Box::new(AppSpec { resources, scale: Scale::Fixed { replicas }, ..plain });
+            log.commit(Change::ApplyApp { spec, digest: SpecDigest::default(), expected: None })
+        };
+        let running_apps = self.nodes / 10;
+        let filling = (0..running_apps).map(|app| declare(app, 100, NODE_MEMORY.0 / 10));
+        let mut filling: Vec<Input> = filling.collect();
+        filling.push(declare(running_apps, self.nodes % 10 * 10, NODE_MEMORY.0 / 10));
+        let waiting = (1..=waiting_apps).map(|app| declare(running_apps + app, 1, u64::from(64 + app) << 20));
+        (filling, waiting.collect())
     }
 
     /// Returns a heartbeat that reports all replicas of a node. `None` while the core does not lead.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bellows_cli::failure::Failure;
 use bellows_core::effect::{Effect, OrderAction};
+use bellows_core::input::Input;
 use bellows_core::invariants::check;
 use bellows_core::workload::{BEGIN, PlacementRule, ReportedState, Workload};
 use bellows_core::{Config, Core};
@@ -27,9 +28,10 @@ use super::rows::Row;
 /// Loads: one request for all replicas; requests of 10 replicas for 1,000 apps in turn; requests of one replica for 1,000 apps in turn.
 /// Each load runs without rules, spread over the zones, with a limit per node, and with heartbeats of all nodes between the requests.
 /// Then the same loads without rules at 1,000 and 100,000 nodes. A checker verifies each result.
+/// Last, the share of a core that the leader needs on a full cluster, where 1,600 apps fit on no node.
 ///
 /// Targets for 10,000 nodes: 500,000, 200,000 and 100,000 replicas per second for the three loads, a third of that with a rule; 5 us for
-/// a heartbeat; 1 KiB for a replica. The rows named "yardstick" measure dependent memory reads: compare two runs only when these agree.
+/// a heartbeat; 1 KiB for a replica; 0.15 cores on the full cluster. The rows named "yardstick" measure dependent memory reads: compare two runs only when these agree.
 #[derive(Args, Debug)]
 pub struct Arguments {
     /// Number of nodes
@@ -66,6 +68,10 @@ const SHAPES: [Shape; 3] = [
 const BAR_NODES: u32 = 10_000;
 const BAR_HEARTBEAT_US: f64 = 5.0;
 const BAR_REPLICA_BYTES: f64 = 1_024.0;
+const BAR_FULL_CORES: f64 = 0.15;
+const WAITING_APPS: u32 = 1_600;
+/// Of virtual time. It includes several searches for capacity.
+const FULL_SECONDS: u64 = 20;
 
 #[derive(Debug, Clone, Copy)]
 struct PlacementLoad {
@@ -87,6 +93,7 @@ pub fn run(arguments: &Arguments) -> Result<Vec<Row>, Failure> {
         }
         rows.extend(rows_of(&load, &best));
     }
+    rows.push(full_cluster(arguments.nodes)?);
     rows.extend(memory_benchmark.rows());
     Ok(rows)
 }
@@ -182,6 +189,41 @@ fn measure(load: &PlacementLoad) -> Result<Measured, Failure> {
         }
     }
     check_placement(&core, load, placed).map(|()| measured)
+}
+
+/// Returns the leader's CPU time for each second on a full cluster, with a heartbeat of each node in that second.
+fn full_cluster(nodes: u32) -> Result<Row, Failure> {
+    let work = Workload { nodes, apps: 0, requests: 0, replicas_each: 0, rule: PlacementRule::None };
+    let mut core = begin(&work);
+    let (filling, waiting) = work.overfill(WAITING_APPS);
+    let mut cores = Vec::new();
+    for inputs in [filling, waiting] {
+        inputs.into_iter().for_each(|input| drop(core.step(core.now(), input)));
+        run_seconds(&mut core, nodes, 2)?;
+        cores.push(run_seconds(&mut core, nodes, FULL_SECONDS)?.as_secs_f64() / FULL_SECONDS as f64);
+    }
+
+    let unplaced = core.state().map_or(0, |state| state.unplaced.len());
+    if unplaced != WAITING_APPS as usize {
+        return Err(Failure::failed(format!("{unplaced} apps wait on the full cluster, and not {WAITING_APPS}")));
+    }
+    let name = format!("{nodes} full nodes, {WAITING_APPS} apps that fit nowhere, with heartbeats");
+    let row = Row::new(name, cores[1], "cores").beside("without those apps", cores[0]);
+    Ok(if nodes == BAR_NODES { row.at_most(BAR_FULL_CORES) } else { row })
+}
+
+/// Returns the CPU time for the ticks and heartbeats of so many seconds.
+fn run_seconds(core: &mut Core, nodes: u32, seconds: u64) -> Result<Duration, Failure> {
+    let mut took = Duration::ZERO;
+    for tick in 0..seconds * 10 {
+        let now = core.now() + Millis(100);
+        let beating = (1..=nodes).filter(|node| u64::from(*node) % 10 == tick % 10);
+        took += heartbeat(core, beating, ReportedState::Running, now)?;
+        let began = cpu_time()?;
+        black_box(core.step(now, Input::Tick));
+        took += cpu_time()? - began;
+    }
+    Ok(took)
 }
 
 fn begin(work: &Workload) -> Core {
@@ -311,9 +353,9 @@ mod tests {
     fn every_load_is_placed_whole_and_rightly() {
         let arguments = Arguments { nodes: 50, replicas: 2_000, rounds: 1, no_growth: true };
         let rows = run(&arguments).unwrap_or_else(|failure| panic!("{failure}"));
-        // One row for memory, 12 for three shapes with four rules, two heartbeat rows for each shape, two for memory
-        // reads.
-        assert_eq!(rows.len(), 1 + 3 * 4 + 3 * 2 + 2);
+        // One row for memory, 12 for three shapes with four rules, two heartbeat rows for each shape, one for the full
+        // cluster, two for memory reads.
+        assert_eq!(rows.len(), 1 + 3 * 4 + 3 * 2 + 1 + 2);
         let timed = rows.iter().filter(|row| row.unit != "bytes");
         assert!(timed.clone().count() + 1 == rows.len() && timed.clone().all(|row| row.value > 0.0), "{rows:?}");
     }

@@ -41,6 +41,7 @@ mod specs;
 mod standby;
 mod traffic;
 
+pub(crate) use specs::{find_spec, run_spec};
 pub use invariants::{INVARIANTS, InvariantViolation};
 pub use release::{CrashTime, ReleaseEvent, ReleaseScenario, ReleaseStep};
 pub use report::{ChaosReport, SeedFailure, SeedReport};

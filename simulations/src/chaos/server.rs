@@ -410,6 +410,7 @@ impl Simulation {
             agent::Effect::Persist(record) => self.journal(index, record),
             agent::Effect::Hello { fence, inventory, remembered, allowances, bookings, .. } => {
                 self.servers[index].bookings.clone_from(&bookings);
+                self.forget_lost_retirements(&inventory);
                 let earlier = inventory.iter().filter(|replica| replica.id.fence.incarnation != fence.incarnation);
                 let specs =
                     earlier.filter_map(|replica| Some((replica.digest, self.specs.get(&replica.digest)?.clone())));

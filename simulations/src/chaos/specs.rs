@@ -42,7 +42,7 @@ pub(crate) fn find_spec(
     revisions.into_iter().flatten().find(|revision| revision.digest == digest).map(|revision| &*revision.spec)
 }
 
-fn run_spec(spec: &AppSpec) -> agent::RunSpec {
+pub(crate) fn run_spec(spec: &AppSpec) -> agent::RunSpec {
     agent::RunSpec {
         image: spec.image_digest.clone(),
         resources: spec.resources,

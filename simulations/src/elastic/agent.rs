@@ -1,19 +1,16 @@
-//! An agent whose replicas always start, crash only when told to, and are idle unless they are given requests. A worker finishes its job after its stop signal.
+//! A node: the real agent core, with processes that take a fixed time to start and use what a scenario gives them.
+//! A worker finishes its job after its stop signal.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bellows_core::effect::{Order, OrderAction};
-use bellows_core::ids::AppId;
-use bellows_core::ids::{Fence, OrderSequence, ReplicaId, SessionId};
-use bellows_core::input::{
-    Activity, AgentReport, ExitStatus, LastOrder, Lifecycle, NodeFacts, NodeUsage, RejectedOrder, RejectionCause,
-    ReplicaReport, Termination,
-};
-use bellows_core::model::Model;
+use bellows_agent_core::health::{Check, CheckOutcome};
+use bellows_agent_core::input::{ReplicaSample, UsageCounters};
+use bellows_agent_core::{self as agent, AgentCore, AgentCoreConfig, SpecDigest};
+use bellows_core::ids::{AppId, NodeId, ReplicaId, SessionId};
+use bellows_core::input::{ExitStatus, Input, NodeFacts, NodeUsage, ReplicaReport, TrafficReport};
 use bellows_core::state::metrics::MetricAssignment;
-use bellows_types::reason::{ROOM, Reason};
 use bellows_types::report::KernelResource;
-use bellows_types::{Millis, Resources, Timestamp};
+use bellows_types::{AppSpec, CpuMilli, Millis, Resources, Timestamp};
 
 use crate::random::RandomStream;
 
@@ -23,153 +20,236 @@ const JOB_STEP: Millis = Millis(60_000);
 /// Longer than any job.
 pub(super) const TIME_FOR_JOB: Millis = Millis(300_000);
 
-/// The job that a stopping worker finishes, or the shutdown of a slow server.
-#[derive(Clone, Debug)]
-pub(super) struct LastJob {
-    done_at: Timestamp,
-    pub kill_at: Timestamp,
-    reason: Reason,
+pub(super) struct SimulatedProcess {
+    pub app: AppId,
+    /// In flight during the next second.
+    pub requests: u32,
+    pub cpu: CpuMilli,
+    attempt: u32,
+    started_at: Timestamp,
+    is_worker: bool,
+    /// The agent waits for its port to open.
+    is_watched: bool,
+    cpu_us: u64,
+    /// Set by the stop signal.
+    exits_at: Option<Timestamp>,
 }
 
-impl LastJob {
-    pub fn is_interrupted(&self) -> bool {
-        self.kill_at < self.done_at
-    }
-}
-
-#[derive(Default)]
-pub(super) struct SimpleAgent {
+pub(super) struct SimulatedNode {
     pub name: String,
     pub facts: NodeFacts,
     /// Heartbeats in a row that have said so.
     pub full_disk_reports: u32,
-    pub session: Option<(SessionId, Fence)>,
-    pub acknowledged: OrderSequence,
-    /// With the time of their start.
-    pub replicas: BTreeMap<ReplicaId, (ReplicaReport, Timestamp)>,
-    pub rejected: Vec<RejectedOrder>,
-    pub jobs: BTreeMap<ReplicaId, LastJob>,
+    pub processes: BTreeMap<ReplicaId, SimulatedProcess>,
+    /// Workers that were killed in a job.
+    pub interrupted: BTreeSet<ReplicaId>,
     /// How long each of the next servers takes to stop. Further ones end at once.
     pub stop_times: Vec<Millis>,
     /// The metrics that it reads in this session.
     pub assignments: BTreeMap<AppId, MetricAssignment>,
+    id: NodeId,
+    core: AgentCore,
+    now: Timestamp,
+    worker_specs: BTreeSet<SpecDigest>,
+    /// Each further attempt of these replicas exits at once.
+    crashing: BTreeSet<ReplicaId>,
+    inbox: VecDeque<agent::Input>,
 }
 
-impl SimpleAgent {
-    pub fn obey(&mut self, now: Timestamp, model: &Model, Order { sequence, replica: id, action, reason }: Order) {
-        self.acknowledged = sequence;
-        if let OrderAction::Start { app, revision, digest } = action {
-            let reserved = model.apps.get(&app).map(|declared| declared.current.spec.resources).unwrap_or_default();
-            let (lifecycle, reason) = (Lifecycle::Running, reason.clone());
-            self.replicas.insert(
-                id,
-                (
-                    ReplicaReport {
-                        id,
-                        app,
-                        revision,
-                        digest,
-                        reserved,
-                        reason,
-                        lifecycle,
-                        attempt: 1,
-                        ..Default::default()
-                    },
-                    now,
-                ),
-            );
+impl SimulatedNode {
+    pub fn new(now: Timestamp, id: NodeId, name: &str, facts: NodeFacts) -> Self {
+        let mut core = AgentCore::new(AgentCoreConfig { capacity: Some(facts.capacity), ..AgentCoreConfig::default() });
+        let (records, found, boot) = (Vec::new(), Vec::new(), name.to_owned());
+        core.step(now, agent::Input::Adopted { records, found, last_contact: now, boot });
+        Self {
+            name: name.to_owned(),
+            facts,
+            full_disk_reports: 0,
+            processes: BTreeMap::new(),
+            interrupted: BTreeSet::new(),
+            stop_times: Vec::new(),
+            assignments: BTreeMap::new(),
+            id,
+            core,
+            now,
+            worker_specs: BTreeSet::new(),
+            crashing: BTreeSet::new(),
+            inbox: VecDeque::new(),
         }
-        let (Some((report, _)), Some((session, fence))) = (self.replicas.get_mut(&id), self.session) else { return };
-        report.last_order = LastOrder { fence, session, sequence };
-        match action {
-            OrderAction::Park | OrderAction::Unpark => report.parked = action == OrderAction::Park,
-            OrderAction::Stop { only_if_idle: true, .. } if matches!(report.activity, Activity::Busy { .. }) => {
-                self.rejected.push(RejectedOrder {
-                    sequence,
-                    replica: id,
-                    cause: RejectionCause::Busy,
-                    message: "it has requests".to_owned(),
-                });
+    }
+
+    pub fn session(&self) -> Option<SessionId> {
+        self.core.session()
+    }
+
+    pub fn disconnect(&mut self) {
+        if let Some(session) = self.session() {
+            self.core.step(self.now, agent::Input::Disconnected { session });
+        }
+    }
+
+    /// Returns what the agent needs to run a spec. A program without a port tells by a startup check that it is ready.
+    pub fn run_spec(&mut self, digest: SpecDigest, spec: &AppSpec) -> agent::RunSpec {
+        self.worker_specs.extend(spec.takes_jobs().then_some(digest));
+        let mut run = crate::chaos::run_spec(spec);
+        run.health.startup = spec.ports.is_empty().then(|| Check {
+            what: "a simulated check".to_owned(),
+            initial_delay: START_TIME,
+            period: START_TIME,
+            successes: 1,
+            failures: 1,
+            kind: None,
+        });
+        run
+    }
+
+    /// Also takes in everything that follows at once. Returns the messages for the leader.
+    pub fn step(&mut self, now: Timestamp, inputs: impl IntoIterator<Item = agent::Input>) -> Vec<Input> {
+        self.now = now;
+        self.inbox.extend(inputs);
+        let mut messages = Vec::new();
+        while !self.inbox.is_empty() {
+            for effect in self.core.steps(now, std::mem::take(&mut self.inbox)) {
+                messages.extend(self.perform(effect));
             }
-            OrderAction::Stop { grace, .. } => self.stop(now, model, id, now + grace, reason),
-            OrderAction::StopAfterJob { deadline, grace } => self.stop(now, model, id, now + deadline + grace, reason),
-            OrderAction::Start { .. } | OrderAction::Standby(_) | OrderAction::Wake(_) => {}
+        }
+        messages
+    }
+
+    fn perform(&mut self, effect: agent::Effect) -> Option<Input> {
+        let node = self.id;
+        match effect {
+            agent::Effect::Hello { session, inventory, remembered, allowances, bookings, .. } => {
+                let facts = NodeFacts { allowances, bookings, ..self.facts.clone() };
+                Some(Input::Hello { node, session, facts, inventory, remembered })
+            }
+            agent::Effect::Report { session, report, .. } => Some(Input::Report { node, session, report }),
+            // A scenario reports the requests at the ingress.
+            agent::Effect::Traffic { session, replicas, .. } => {
+                Some(Input::Traffic { node, session, report: TrafficReport { apps: Vec::new(), replicas } })
+            }
+            other => {
+                self.run(other);
+                None
+            }
         }
     }
 
-    /// Returns whether the order starts a replica although the leader knows that the disk is full.
-    pub fn is_futile(&self, order: &Order) -> bool {
-        self.facts.is_disk_full && self.full_disk_reports > 1 && matches!(order.action, OrderAction::Start { .. })
+    fn run(&mut self, effect: agent::Effect) {
+        match effect {
+            agent::Effect::Pull { image } => self.inbox.push_back(agent::Input::ImageReady { image }),
+            agent::Effect::Launch { replica, attempt, digest } => self.launch(replica, attempt, digest),
+            agent::Effect::WatchPort { replica, .. } => {
+                self.processes.entry(replica).and_modify(|process| process.is_watched = true);
+            }
+            agent::Effect::Check { replica, attempt, probe } => {
+                self.inbox.push_back(agent::Input::Checked { replica, attempt, probe, outcome: CheckOutcome::Passed });
+            }
+            agent::Effect::Sample { replica, attempt } => {
+                let counters = self.processes.get(&replica).map(SimulatedProcess::counters);
+                self.inbox.push_back(agent::Input::Sampled { samples: vec![ReplicaSample { replica, attempt, counters }] });
+            }
+            agent::Effect::Stop { replica, attempt, .. } => self.signal(replica, attempt),
+            agent::Effect::Kill { replica, .. } => {
+                let in_job = self.last_jobs().find(|id| *id == replica);
+                self.interrupted.extend(in_job);
+                self.exit(replica, ExitStatus::Signal(9));
+            }
+            _ => {}
+        }
     }
 
-    /// A later order can only bring the kill forward.
-    fn stop(&mut self, now: Timestamp, model: &Model, id: ReplicaId, kill_at: Timestamp, reason: Reason) {
-        let Some((report, _)) = self.replicas.get_mut(&id).filter(|(report, _)| report.termination.is_none()) else {
-            return;
+    fn launch(&mut self, replica: ReplicaId, attempt: u32, digest: SpecDigest) {
+        let process = SimulatedProcess {
+            app: self.core.app_of(replica).unwrap_or_default(),
+            requests: 0,
+            cpu: CpuMilli(0),
+            attempt,
+            started_at: self.now,
+            is_worker: self.worker_specs.contains(&digest),
+            is_watched: false,
+            cpu_us: 0,
+            exits_at: None,
         };
-        let is_worker = model.apps.get(&report.app).is_some_and(|declared| declared.current.spec.takes_jobs());
-        // A worker takes jobs before it is ready.
-        if report.lifecycle == Lifecycle::Running {
-            let job_time = is_worker.then(|| Millis(JOB_STEP.0 * (1 + report.uptime.0 / 1_000 % 4)));
-            if let Some(time) = job_time.or_else(|| self.stop_times.pop()) {
-                self.jobs.insert(id, LastJob { done_at: now + time, kill_at, reason: reason.clone() });
+        self.processes.insert(replica, process);
+        self.inbox.push_back(agent::Input::Launched { replica, attempt, address: "10.0.0.1".to_owned() });
+        if self.crashing.contains(&replica) {
+            self.exit(replica, ExitStatus::Code(1));
+        }
+    }
+
+    /// A worker takes jobs before it is ready.
+    fn signal(&mut self, replica: ReplicaId, attempt: u32) {
+        self.inbox.push_back(agent::Input::StopSignalSent { replica, attempt });
+        let Some(process) = self.processes.get_mut(&replica).filter(|process| process.exits_at.is_none()) else { return };
+        let job_time = process.is_worker.then(|| Millis(JOB_STEP.0 * (1 + (self.now - process.started_at).0 / 1_000 % 4)));
+        match job_time.or_else(|| self.stop_times.pop()) {
+            Some(time) => process.exits_at = Some(self.now + time),
+            None => self.exit(replica, ExitStatus::Code(0)),
+        }
+    }
+
+    fn exit(&mut self, replica: ReplicaId, exit: ExitStatus) {
+        if let Some(SimulatedProcess { attempt, .. }) = self.processes.remove(&replica) {
+            self.inbox.push_back(agent::Input::Exited { replica, attempt, exit });
+        }
+    }
+
+    /// Lets a ready replica crash, until its agent gives it up.
+    pub fn crash_one(&mut self, random: &mut RandomStream) {
+        let ready: Vec<ReplicaId> = self.reports().filter(|report| report.ready).map(|report| report.id).collect();
+        if let Some(replica) = random.pick(&ready) {
+            self.crashing.insert(replica);
+            self.exit(replica, ExitStatus::Code(1));
+        }
+    }
+
+    /// Lets one second pass, and sends a heartbeat.
+    pub fn advance(&mut self, now: Timestamp) -> Vec<Input> {
+        let is_done = |process: &SimulatedProcess| process.exits_at.is_some_and(|at| at <= now);
+        let done: Vec<ReplicaId> = self.processes.iter().filter(|(_, one)| is_done(one)).map(|(id, _)| *id).collect();
+        done.into_iter().for_each(|replica| self.exit(replica, ExitStatus::Code(0)));
+
+        let (mut samples, mut used) = (Vec::new(), Resources::default());
+        for (&replica, process) in &mut self.processes {
+            let attempt = process.attempt;
+            if now >= process.started_at + START_TIME && std::mem::take(&mut process.is_watched) {
+                self.inbox.push_back(agent::Input::Listening { replica, attempt, listening: true });
+                self.inbox.push_back(agent::Input::Answered { replica, attempt });
             }
+            self.inbox.push_back(agent::Input::Requests { replica, requests: process.requests });
+            process.cpu_us += process.cpu.0 * 1_000;
+            used.cpu += process.cpu;
+            samples.push(ReplicaSample { replica, attempt, counters: Some(process.counters()) });
         }
-        (report.lifecycle, report.ready, report.stops_for_room) = (Lifecycle::Stopping, false, reason.code == ROOM);
-        match self.jobs.get_mut(&id) {
-            Some(job) => job.kill_at = job.kill_at.min(kill_at),
-            None => end(report, reason, now),
-        }
-    }
 
-    pub fn crash_one(&mut self, now: Timestamp, random: &mut RandomStream) {
-        let ready = self.reports().filter(|report| report.ready).count() as u64;
-        let mut reports = self.replicas.values_mut().map(|(report, _)| report).filter(|report| report.ready);
-        if let Some(report) = reports.nth(random.below(ready.max(1)) as usize) {
-            let (exit, reason) = (ExitStatus::Code(1), Reason::new("crashed", "it keeps crashing"));
-            (report.lifecycle, report.ready) = (Lifecycle::Ended, false);
-            report.termination = Some(Termination { exit, reason, requested: false, at: now });
-        }
-    }
-
-    /// Lets one second pass.
-    pub fn advance(&mut self, now: Timestamp) {
-        for (report, started) in self.replicas.values_mut().filter(|(report, _)| report.termination.is_none()) {
-            report.uptime = now - *started;
-            report.ready = report.uptime >= START_TIME && report.lifecycle == Lifecycle::Running;
-            if let Activity::Idle { duration } = &mut report.activity {
-                *duration += Millis(1_000);
-            }
-            if let Some(job) = self.jobs.get(&report.id).filter(|job| now >= job.done_at.min(job.kill_at)) {
-                end(report, job.reason.clone(), now);
-                self.jobs.remove(&report.id);
-            }
-        }
-    }
-
-    pub fn reports(&self) -> impl Iterator<Item = &ReplicaReport> {
-        self.replicas.values().map(|(report, _)| report)
-    }
-
-    pub fn running(&self) -> usize {
-        self.reports().filter(|report| report.termination.is_none()).count()
-    }
-
-    pub fn heartbeat(&mut self) -> AgentReport {
-        let used = self.reports().fold(Resources::default(), |sum, report| sum + report.used);
         self.full_disk_reports = if self.facts.is_disk_full { self.full_disk_reports + 1 } else { 0 };
-        let headroom = self.facts.is_disk_full.then_some((KernelResource::DiskSpace, 0));
-        AgentReport {
-            acknowledged: self.acknowledged,
-            usage: Some(NodeUsage { used, headroom, ..NodeUsage::default() }),
-            replicas: self.reports().cloned().collect(),
-            rejected: std::mem::take(&mut self.rejected),
-            allowances_version: 0,
-        }
+        let headroom = agent::input::StartHeadroom {
+            resource: KernelResource::DiskSpace,
+            replicas: if self.facts.is_disk_full { 0 } else { u32::MAX },
+            limited_by: "its disk is full".to_owned(),
+        };
+        let heartbeat = agent::Input::Heartbeat { load: NodeUsage { used, ..NodeUsage::default() } };
+        self.step(now, [agent::Input::Tick, agent::Input::Sampled { samples }, agent::Input::Headroom(headroom), heartbeat])
+    }
+
+    pub fn reports(&self) -> impl Iterator<Item = ReplicaReport> + use<> {
+        self.core.inventory(self.now).into_iter()
+    }
+
+    /// Returns the workers that finish their job after the stop signal.
+    pub fn last_jobs(&self) -> impl Iterator<Item = ReplicaId> {
+        self.processes.iter().filter(|(_, process)| process.is_worker && process.exits_at.is_some()).map(|(id, _)| *id)
+    }
+
+    /// Returns whether the leader must know that the disk is full.
+    pub fn has_reported_full_disk(&self) -> bool {
+        self.facts.is_disk_full && self.full_disk_reports > 1
     }
 }
 
-fn end(report: &mut ReplicaReport, reason: Reason, now: Timestamp) {
-    report.lifecycle = Lifecycle::Ended;
-    report.termination = Some(Termination { exit: ExitStatus::Signal(15), reason, requested: true, at: now });
+impl SimulatedProcess {
+    fn counters(&self) -> UsageCounters {
+        UsageCounters { cpu_us: self.cpu_us, processes: 1, ..UsageCounters::default() }
+    }
 }

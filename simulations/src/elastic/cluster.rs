@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bellows_core::effect::{Effect, Event};
-use bellows_core::ids::{AppId, Leadership, LogIndex, NodeId, OrderSequence, SessionId, Token};
+use bellows_agent_core as agent;
+use bellows_core::effect::{Effect, Event, Order, OrderAction};
+use bellows_core::ids::{AppId, Leadership, LogIndex, NodeId, SessionId, Token};
 use bellows_core::input::{AgentIdentity, Input, NodeFacts, Request, Requester, TrafficReport};
 use bellows_core::model::command::Outcome;
 use bellows_core::task::{Task, TaskResult};
 use bellows_core::{Config, Core};
 use bellows_types::pool::PoolSpec;
-use bellows_types::{Bytes, Millis, Resources, Timestamp};
+use bellows_types::{Bytes, Millis, Resources, SpecDigest, Timestamp};
 
-use super::agent::SimpleAgent;
+use super::agent::SimulatedNode;
 use super::cloud::SimulatedCloud;
 use super::queue::SimulatedQueue;
 
@@ -23,7 +24,7 @@ pub(super) const VOLUME_SIZE: Bytes = Bytes(64 << 20);
 pub(super) struct ElasticCluster {
     pub core: Core,
     pub now: Timestamp,
-    pub agents: BTreeMap<NodeId, SimpleAgent>,
+    pub agents: BTreeMap<NodeId, SimulatedNode>,
     pub cloud: SimulatedCloud,
     pub queue: SimulatedQueue,
     /// How often each reason has been the cause of an event.
@@ -63,6 +64,10 @@ impl ElasticCluster {
     /// Also takes in everything that follows from the input.
     pub fn step(&mut self, input: Input) {
         self.inbox.push_back(input);
+        self.run_until_idle();
+    }
+
+    fn run_until_idle(&mut self) {
         while let Some(input) = self.inbox.pop_front() {
             for effect in self.core.step(self.now, input) {
                 self.perform(effect);
@@ -82,7 +87,7 @@ impl ElasticCluster {
         self.term += 1;
         self.inbox.push_front(Input::SteppedDown);
         self.inbox.push_back(Input::BecameLeader { term: self.term });
-        self.agents.values_mut().for_each(|agent| agent.session = None);
+        self.agents.values_mut().for_each(SimulatedNode::disconnect);
         self.cloud.forget_lists();
     }
 
@@ -101,6 +106,7 @@ impl ElasticCluster {
             }
             Effect::Greet { node, .. }
             | Effect::Orders { node, .. }
+            | Effect::Allowances { node, .. }
             | Effect::ReadMetrics { node, .. }
             | Effect::Acknowledge { node, .. }
             | Effect::CloseSession { node, .. } => self.deliver(node, effect),
@@ -120,31 +126,38 @@ impl ElasticCluster {
 
     fn deliver(&mut self, node: NodeId, effect: Effect) {
         let Some(agent) = self.agents.get_mut(&node) else { return };
-        match effect {
+        let input = match effect {
             Effect::Greet { session, fence, .. } => {
-                (agent.session, agent.acknowledged) = (Some((session, fence)), OrderSequence(0));
-                agent.rejected.clear();
                 agent.assignments.clear();
-                let (facts, inventory) = (agent.facts.clone(), agent.reports().cloned().collect());
-                self.inbox.push_back(Input::Hello { node, session, facts, inventory, remembered: Vec::new() });
+                agent::Input::Greeting { leadership: fence.into(), session }
             }
-            Effect::Orders { orders, .. } => {
+            Effect::Orders { session, fence, orders, .. } => {
+                let started = |order: &Order| match order.action {
+                    OrderAction::Start { app, digest, .. } => Some((app, digest)),
+                    _ => None,
+                };
+                let specs = run_specs(&self.core, agent, orders.iter().filter_map(started));
                 if !self.core.model().nodes.contains_key(&node) {
                     self.cloud.violations.push(format!("{} was removed while it ran replicas", agent.name));
                 }
-                if orders.iter().any(|order| agent.is_futile(order)) {
+                if !specs.is_empty() && agent.has_reported_full_disk() {
                     self.cloud.violations.push(format!("a replica was started on the full disk of {}", agent.name));
                 }
-                orders.into_iter().for_each(|order| agent.obey(self.now, self.core.model(), order));
+                agent::Input::Orders { fence, session, specs, orders }
             }
+            Effect::Allowances { session, fence, version, allowances, bookings, .. } => {
+                let specs = run_specs(&self.core, agent, allowances.iter().map(|one| (one.app, one.digest)));
+                agent::Input::Allowances { fence, session, version, specs, allowances, bookings }
+            }
+            Effect::Acknowledge { session, ended, .. } => agent::Input::Acknowledged { session, ended },
             Effect::ReadMetrics { apps, stopped, .. } => {
                 agent.assignments.retain(|app, _| !stopped.contains(app));
-                agent.assignments.extend(apps.into_iter().map(|assignment| (assignment.app, assignment)));
+                return agent.assignments.extend(apps.into_iter().map(|assignment| (assignment.app, assignment)));
             }
-            Effect::Acknowledge { ended, .. } => ended.iter().for_each(|id| drop(agent.replicas.remove(id))),
-            Effect::CloseSession { retry: false, .. } => drop(self.agents.remove(&node)),
-            _ => agent.session = None,
-        }
+            Effect::CloseSession { retry: false, .. } => return drop(self.agents.remove(&node)),
+            _ => return agent.disconnect(),
+        };
+        self.inbox.extend(agent.step(self.now, [input]));
     }
 
     /// Returns `None` if the leader has failed meanwhile.
@@ -165,7 +178,7 @@ impl ElasticCluster {
         let Some(Outcome::Node { node }) = outcome else { return None };
         let facts =
             NodeFacts { capacity, labels, capabilities: bellows_types::capability::all(), ..NodeFacts::default() };
-        self.agents.insert(node, SimpleAgent { name: name.to_owned(), facts, ..SimpleAgent::default() });
+        self.agents.insert(node, SimulatedNode::new(self.now, node, name, facts));
         Some(node)
     }
 
@@ -186,13 +199,13 @@ impl ElasticCluster {
 
     fn run_agent(&mut self, node: NodeId) {
         let Some(agent) = self.agents.get_mut(&node) else { return };
-        agent.advance(self.now);
-        if let Some((session, _)) = agent.session {
+        let messages = agent.advance(self.now);
+        if let Some(session) = agent.session() {
             let readings: Vec<_> =
                 agent.assignments.values().flat_map(|one| self.queue.read(self.now, node, one)).collect();
             self.inbox.extend((!readings.is_empty()).then_some(Input::Metrics { node, session, readings }));
-            let report = agent.heartbeat();
-            return self.step(Input::Report { node, session, report });
+            self.inbox.extend(messages);
+            return self.run_until_idle();
         }
         self.last_session += 1;
         let (session, name) = (SessionId(self.last_session), agent.name.clone());
@@ -220,11 +233,20 @@ impl ElasticCluster {
     /// Returns the wanted replicas of all apps that take no requests, as the agents see it.
     pub fn missing_replicas(&self) -> u32 {
         let mut serving: BTreeMap<AppId, u32> = BTreeMap::new();
-        let replicas = self.agents.values().flat_map(SimpleAgent::reports);
+        let replicas = self.agents.values().flat_map(SimulatedNode::reports);
         replicas
             .filter(|report| report.ready && !report.parked)
             .for_each(|report| *serving.entry(report.app).or_default() += 1);
         let Some(view) = self.core.view().cluster() else { return u32::MAX };
         view.model.apps.keys().map(|app| view.wanted(*app).saturating_sub(serving.get(app).copied().unwrap_or(0))).sum()
     }
+}
+
+fn run_specs(
+    core: &Core,
+    node: &mut SimulatedNode,
+    needed: impl Iterator<Item = (AppId, SpecDigest)>,
+) -> Vec<(SpecDigest, agent::RunSpec)> {
+    let specs = needed.filter_map(|(app, digest)| Some((digest, crate::chaos::find_spec(core.model(), app, digest)?)));
+    specs.map(|(digest, spec)| (digest, node.run_spec(digest, spec))).collect()
 }

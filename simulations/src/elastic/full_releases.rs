@@ -98,10 +98,10 @@ fn crash(cluster: &mut ElasticCluster, random: &mut RandomStream, apps: &[AppSpe
     let counts = |cluster: &ElasticCluster| -> Vec<u64> {
         apps.iter().map(|app| serving(cluster, cluster.app(&app.name))).collect()
     };
-    let (before, now) = (counts(cluster), cluster.now);
+    let before = counts(cluster);
     for _ in 0..random.between(1, 3) {
         let node = random.below(cluster.agents.len() as u64) as usize;
-        cluster.agents.values_mut().skip(node).take(1).for_each(|agent| agent.crash_one(now, random));
+        cluster.agents.values_mut().skip(node).take(1).for_each(|agent| agent.crash_one(random));
     }
     run_checked(cluster, LONGEST_BACKOFF_SECONDS + 20)?;
     let after = counts(cluster);

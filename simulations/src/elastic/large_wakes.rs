@@ -47,7 +47,7 @@ pub fn wake_beside_small_servers(seed: u64) -> Result<(), String> {
     let before = ready(&cluster);
     require(before.len() as u64 == places, "the node is not full")?;
     let stop_times = (0..20).map(|_| Millis(1_000 * random.between(1, LONGEST_STOP_SECONDS)));
-    cluster.agents.entry(node).or_default().stop_times = stop_times.collect();
+    cluster.agents.entry(node).and_modify(|agent| agent.stop_times = stop_times.collect());
     let large = AppSpec { resources: room_for(size), priority: random.below(2) as i32, ..on_requests("large") };
     wake(&mut cluster, node, large, Some(random.between(2, 14)))?;
     let ended = before.difference(&ready(&cluster)).count() as u64;
@@ -71,7 +71,7 @@ fn server(name: &str) -> AppSpec {
     spec
 }
 
-/// Its `max` has room for an allowance, because the simple agent never returns one.
+/// Its `max` has room for an allowance, because the requests are reported past the agent, which therefore never uses one.
 fn on_requests(name: &str) -> AppSpec {
     let policies = vec![ScalingPolicy::Concurrency { target: 1 }];
     let policy = Autoscaling { policies, idle_grace: Millis(3_600_000), ..policy(0, 2) };
@@ -110,7 +110,7 @@ fn wake(
 }
 
 fn report_held(cluster: &mut ElasticCluster, node: NodeId, app: AppId, held: u32) {
-    let Some((session, _)) = cluster.agents[&node].session else { return };
+    let Some(session) = cluster.agents[&node].session() else { return };
     let apps = vec![AppTraffic { app, held, arrivals: 1, ..AppTraffic::default() }];
     cluster.step(Input::Subscribe { node, session, apps: vec![app], dropped: Vec::new() });
     cluster.step(Input::Traffic { node, session, report: TrafficReport { apps, replicas: Vec::new() } });

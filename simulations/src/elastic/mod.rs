@@ -1,4 +1,4 @@
-//! Runs the leader's decisions about pools, priorities and rebalancing in steps of one second, with simple agents and a cloud.
+//! Runs the decisions of a leader and its agents about pools, priorities and rebalancing in steps of one second, with a cloud.
 //!
 //! Messages take no time and are never lost, which makes it fast enough for a week or for a thousand nodes. `chaos` covers the network.
 

@@ -9,7 +9,6 @@ use bellows_types::app::{Autoscaling, Port, Protocol, Scale, ScalingPolicy};
 use bellows_types::pool::{PoolHeadroom, PoolSpec};
 use bellows_types::{AppSpec, Bytes, CpuMilli, Millis, Resources};
 
-use super::agent::SimpleAgent;
 use super::cluster::ElasticCluster;
 use super::traffic::{RequestFlow, SERVICE_MS};
 
@@ -102,7 +101,7 @@ pub fn even_out(loaded: u32, empty: u32, later: &[u64]) -> EvenOutcome {
     for second in 1..=600 {
         cluster.advance();
         most_missing = most_missing.max(cluster.missing_replicas());
-        let counts = || cluster.agents.values().map(SimpleAgent::running);
+        let counts = || cluster.agents.values().map(|agent| agent.processes.len());
         if counts().max() <= counts().min().map(|fewest| fewest + 1) && counts().sum::<usize>() == 12 * loaded as usize
         {
             seconds = Some(second);

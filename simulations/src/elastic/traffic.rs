@@ -1,7 +1,9 @@
 //! Requests for one app through one ingress, as a flow: what the replicas cannot answer within a second waits for the next one.
 
+use std::collections::BTreeMap;
+
 use bellows_core::ids::{AppId, NodeId, SessionId};
-use bellows_core::input::{Activity, AppTraffic, Input, TrafficReport};
+use bellows_core::input::{AppTraffic, Input, TrafficReport};
 use bellows_types::request_totals::{AnswerTimes, MeteredRequests};
 use bellows_types::{CpuMilli, Millis};
 
@@ -59,13 +61,11 @@ impl RequestFlow {
     }
 
     fn run_second(&mut self, cluster: &mut ElasticCluster, arrivals: u64) {
-        let own = cluster
-            .agents
-            .values_mut()
-            .flat_map(|agent| agent.replicas.values_mut())
-            .map(|(report, _)| report)
-            .filter(|report| report.app == self.app);
-        let (serving, others): (Vec<_>, Vec<_>) = own.partition(|report| report.ready && !report.parked);
+        let reports = cluster.agents.values().flat_map(|agent| agent.reports());
+        let serving: BTreeMap<_, _> = (reports.filter(|report| report.app == self.app && report.ready && !report.parked))
+            .zip(0..)
+            .map(|(report, place)| (report.id, (place, report.reserved.cpu)))
+            .collect();
         let capacity = serving.len() as u64 * PER_REPLICA_SECOND;
         let served = capacity.min(self.waiting + arrivals);
         self.waiting += arrivals;
@@ -73,15 +73,11 @@ impl RequestFlow {
         (self.arrivals, self.late) = (self.arrivals + arrivals, self.late + arrivals.min(self.waiting));
         self.waiting = self.waiting.min(capacity * HOLD_SECONDS);
         let (in_flight, count) = (served * SERVICE_MS / 1_000, serving.len() as u64);
-        for (place, report) in (0..).zip(serving) {
-            report.used.cpu = CpuMilli(report.reserved.cpu.0 * served / capacity);
-            report.activity = match u32::try_from((in_flight + place) / count).unwrap_or(u32::MAX) {
-                0 => Activity::Idle { duration: Millis(0) },
-                requests => Activity::Busy { requests },
-            };
-        }
-        for report in others.into_iter().filter(|report| matches!(report.activity, Activity::Busy { .. })) {
-            (report.activity, report.used.cpu) = (Activity::default(), CpuMilli(0));
+        let processes = cluster.agents.values_mut().flat_map(|agent| &mut agent.processes);
+        for (id, process) in processes.filter(|(_, process)| process.app == self.app) {
+            (process.requests, process.cpu) = serving.get(id).map_or((0, CpuMilli(0)), |(place, cpu)| {
+                (u32::try_from((in_flight + place) / count).unwrap_or(u32::MAX), CpuMilli(cpu.0 * served / capacity))
+            });
         }
         self.metered.totals.open_ms += served * SERVICE_MS + self.waiting * 1_000;
         self.metered.totals.answers.add(AnswerTimes { count: served, total_ms: served * SERVICE_MS });
@@ -91,7 +87,7 @@ impl RequestFlow {
 
     fn report(&mut self, cluster: &mut ElasticCluster, in_flight: u64, oldest_held: Millis) {
         let (node, app) = (self.ingress, self.app);
-        let Some((session, _)) = cluster.agents.get(&node).and_then(|agent| agent.session) else { return };
+        let Some(session) = cluster.agents.get(&node).and_then(|agent| agent.session()) else { return };
         if self.subscribed_in.replace(session) != Some(session) {
             cluster.step(Input::Subscribe { node, session, apps: vec![app], dropped: Vec::new() });
         }

@@ -6,6 +6,7 @@ use crate::state::burst_gaps::BurstGaps;
 use crate::state::max_shortage::MaxShortage;
 use crate::state::scaling::{DemandReading, ScalingState};
 use bellows_types::app::Autoscaling;
+use bellows_types::capacity::RESTS_FOR;
 use bellows_types::reason::{Reason, count};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
@@ -30,7 +31,7 @@ impl ScalingState {
         let before = self.wanted;
         let required = reading.required_within(bounds);
         self.reading = reading;
-        self.note_required(now, bounds, required, limits);
+        self.note_required(now, bounds, required);
         if required > before {
             self.scale_up(now, bounds, required);
         } else if self.history.is_full(now, self.idle_grace.max(limits.min_observation)) {
@@ -44,7 +45,7 @@ impl ScalingState {
         self.wanted != before
     }
 
-    fn note_required(&mut self, now: Timestamp, bounds: &Autoscaling, required: u32, limits: &Limits) {
+    fn note_required(&mut self, now: Timestamp, bounds: &Autoscaling, required: u32) {
         let DemandReading { unreadable, incomplete, overloaded, filled, start_time, .. } = self.reading;
         if bounds.auto_idle_grace {
             let steady = self.reading.required(bounds.spare).saturating_sub(self.reading.demand.replicas_for_backlog);
@@ -65,7 +66,7 @@ impl ScalingState {
         let is_unknown = unreadable > 0 || incomplete || !self.reading.missing_metrics.is_empty();
         let kept = if is_unknown || overloaded { self.wanted } else { filled.min(self.wanted) };
         self.history.note(now, required.max(kept), history_length(bounds));
-        self.measured.note(now, required, limits.min_observation);
+        self.measured.note(now, required, RESTS_FOR);
         self.inherited.take_if(|(_, since)| !bounds.auto_idle_grace || now >= *since + idle_grace::LONGEST);
     }
 

@@ -21,8 +21,11 @@ pub struct AppRanks {
     pub first_priority: i32,
     /// Declared by `min` or `replicas`.
     pub min: u32,
-    /// Required by the policies.
-    required: u32,
+    /// Required by the policies now.
+    needed: u32,
+    /// Includes what they have required lately, while the app is in use. Otherwise a demand that wavers around a whole
+    /// number would lose a replica and take it back again and again.
+    pub required: u32,
     /// The tier that the first replica has because of the app's use.
     first_tier: Option<Tier>,
     /// During a rollout or a drain, the replicas beyond the wanted count rank as those that they replace.
@@ -42,6 +45,7 @@ impl AppRanks {
             priority,
             first_priority: status.callers.priority.map_or(priority, |of_caller| of_caller.max(priority)),
             min: wanted,
+            needed: wanted,
             required: wanted,
             first_tier: None,
             last_position: if status.counts.outdated > 0 { wanted.max(1) } else { u32::MAX },
@@ -50,7 +54,7 @@ impl AppRanks {
         let Some((bounds, scaling)) = view.bounds(declared).zip(status.scaling.as_ref()) else { return fixed };
         let min = bounds.min.min(wanted);
         if is_demand_unknown(view, status, scaling) {
-            return Self { min, required: u32::MAX, first_tier: Some(Tier::Base), ..fixed };
+            return Self { min, needed: u32::MAX, required: u32::MAX, first_tier: Some(Tier::Base), ..fixed };
         }
 
         // An app that needs long to start again stays in use for as long. Otherwise such apps would evict each other.
@@ -61,7 +65,9 @@ impl AppRanks {
             unused if unused <= RESTS_FOR => Some(Tier::Resting),
             _ => None,
         };
-        Self { min, required: view.needed(app), first_tier, ..fixed }
+        let needed = view.needed(app);
+        let lately = scaling.required_lately(view.now, RESTS_FOR).min(wanted);
+        Self { min, needed, required: if first_tier == Some(Tier::Base) { lately } else { needed }, first_tier, ..fixed }
     }
 
     /// Returns the rank of the replica at this position. The first one has position 1.
@@ -78,6 +84,11 @@ impl AppRanks {
         };
         let is_first = position == 1 && tier == Tier::Base;
         Rank::Needed { priority: if is_first { self.first_priority } else { self.priority }, tier }
+    }
+
+    /// Returns whether the app can do without the replica at this position at the moment.
+    pub fn is_unused(&self, position: u32) -> bool {
+        self.at(position).is_unused() || position.min(self.last_position) > self.needed.max(self.min).max(1)
     }
 
     /// Returns the rank of a test replica: that of the replica which it would replace. An app at zero gets one too.

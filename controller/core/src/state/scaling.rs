@@ -25,7 +25,7 @@ pub struct ScalingState {
     pub decided_at: Timestamp,
     /// Required replicas during the idle grace.
     pub history: RequiredHistory,
-    /// The same without what is kept only because demand cannot be read. Covers a few seconds.
+    /// The same without what is kept only because demand cannot be read. Covers half a minute.
     pub measured: RequiredHistory,
     /// The app's `idle_grace`, or what `auto` comes to.
     pub idle_grace: Millis,

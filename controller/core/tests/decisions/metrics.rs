@@ -240,7 +240,7 @@ fn a_worker_that_yields_its_room_may_finish_its_job_while_others_make_room() {
     cluster.run(Millis(200));
     let (worker, low) = (cluster.app("worker"), cluster.app("low"));
     read(&mut cluster, worker, Ok(20), 2);
-    read(&mut cluster, worker, Ok(10), 10);
+    read(&mut cluster, worker, Ok(10), 35);
     cluster.agents.entry(node).or_default().stop_takes = Millis(300_000);
     cluster.request(apply(AppSpec { priority: -5, ..app("web", 1) }));
     read(&mut cluster, worker, Ok(10), 3);

@@ -59,6 +59,23 @@ fn growth_gets_a_resting_replica_only_after_30_s() {
 }
 
 #[test]
+fn growth_stays_through_a_dip_of_demand_but_not_after_its_end() {
+    let mut cluster = cluster_with_room_for(4);
+    let wavering = declare(&mut cluster, "wavering", |bounds| bounds.idle_grace = Millis(600_000));
+    cluster.hold(NODE, wavering, 2, 2);
+    cluster.run(Millis(2_000));
+    let busy = hungry(&mut cluster, "busy", 500);
+    assert_eq!(counts(&cluster, [wavering, busy]), [2, 2]);
+
+    cluster.hold(NODE, wavering, 1, 2);
+    cluster.run(Millis(20_000));
+    assert_eq!(counts(&cluster, [wavering, busy]), [2, 2]);
+    cluster.hold(NODE, wavering, 0, 2);
+    cluster.run(Millis(5_000));
+    assert_eq!(counts(&cluster, [wavering, busy]), [1, 3]);
+}
+
+#[test]
 fn a_first_replica_borrows_cpu_unless_the_agent_is_too_old() {
     for (is_old, expected) in [(false, 1), (true, 0)] {
         let mut cluster = TestCluster::new(Default::default());

@@ -60,7 +60,7 @@ fn evict(ctx: &mut LeaderContext<'_>, claim: Claim, offer: &Offer, slot: Replica
     if role == ReplicaRole::Trial && offer.cost.rank == Rank::Surplus {
         // The next test replica must not take the capacity back.
         failures::note_crash(ctx, offer.app, node, role);
-    } else if offer.cost.rank.is_unused() && !is_standby {
+    } else if (offer.cost.rank.is_unused() || !is_working) && !is_standby {
         lower_wanted_to_running(ctx, offer.app, &format!("{claimant} needs the capacity of an unused replica"));
     }
 }

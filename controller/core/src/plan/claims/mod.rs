@@ -150,7 +150,7 @@ fn is_required(ctx: &mut LeaderContext<'_>, claim: Claim) -> bool {
     let (needed, counts) = (ctx.view().needed(claim.app), status.counts);
     if lacks_capacity {
         let why = "the cluster is full, and the unplaced replicas are not required now";
-        lower_wanted(ctx, claim.app, needed.max(counts.staying()), why);
+        lower_wanted(ctx, claim.app, needed.max(counts.staying() + ctx.state.bookings.replicas_of(claim.app)), why);
     }
     lacks_capacity && !claim.rank.is_unused() && (claim.is_trial || needed > counts.current)
 }

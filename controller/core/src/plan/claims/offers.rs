@@ -165,11 +165,12 @@ impl OfferCache {
             }
             ReplicaRole::Trial | ReplicaRole::AbandonedTrial => Rank::Surplus,
         };
+        let is_unused = if replica.role.gets_requests() { ranks.is_unused(position) } else { rank.is_unused() };
         // Parking a replica ends its requests, but not the work that it does by itself.
         let works_by_itself = replica.observed.busy_mark
             || (replica.observed.ready && replica.observed.activity == Activity::Busy { requests: 0 });
         Cost {
-            harm: if rank.is_unused() && !works_by_itself { Harm::Unused } else { Harm::Working },
+            harm: if is_unused && !works_by_itself { Harm::Unused } else { Harm::Working },
             rank,
             is_last: position <= 1,
             has_volume: !status.volumes.is_empty(),

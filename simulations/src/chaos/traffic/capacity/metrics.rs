@@ -10,6 +10,7 @@ use bellows_types::metric_reading::MetricReading;
 use crate::chaos::event::ControllerIndex;
 use crate::chaos::network::StreamEnd;
 use crate::chaos::simulation::Simulation;
+use crate::chaos::traffic::AppIndex;
 
 impl Simulation {
     pub(crate) fn assign_metrics(
@@ -25,6 +26,12 @@ impl Simulation {
         readers.extend(assigned.into_iter().map(|assignment| (assignment.app, (stream, assignment))));
     }
 
+    /// Returns the length of a worker's queue, or 0 while it does not answer.
+    pub(in crate::chaos::traffic) fn known_jobs(&self, app: AppIndex) -> u64 {
+        let worker = &self.traffic.apps[app];
+        if worker.is_active() && self.now >= self.traffic.capacity.metric_fails_until { worker.load.burst } else { 0 }
+    }
+
     pub(in crate::chaos::traffic) fn report_metrics(&mut self) {
         if self.faults_active() && self.traffic.random.permille(4) {
             self.counts.count("queues that did not answer");
@@ -32,7 +39,7 @@ impl Simulation {
         }
         for (app, (stream, assignment)) in self.traffic.capacity.readers.clone() {
             let Some(index) = (0..self.traffic.apps.len()).find(|index| self.app_id(*index) == Some(app)) else { continue };
-            let (known, worker) = (&self.streams[stream], &self.traffic.apps[index]);
+            let known = &self.streams[stream];
             let (controller, session, server) = (known.controller, SessionId(known.session), &self.servers[known.server]);
             let is_open = server.stream == Some(stream)
                 && !self.stream_blocked(stream, StreamEnd::Controller)
@@ -41,7 +48,7 @@ impl Simulation {
             let Some(node) = server.node.filter(|_| is_open) else { continue };
             let result = match self.now < self.traffic.capacity.metric_fails_until {
                 true => Err("connection refused".to_owned()),
-                false => Ok(MetricValue::whole(if worker.is_active() { worker.load.burst } else { 0 })),
+                false => Ok(MetricValue::whole(self.known_jobs(index))),
             };
             let readings = vec![MetricReading { app, version: assignment.version, name: "jobs".to_owned(), result }];
             self.run_until_idle(controller, [Input::Metrics { node, session, readings }].into());

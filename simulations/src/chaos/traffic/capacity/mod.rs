@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use bellows_core::state::metrics::MetricAssignment;
 use bellows_types::AppId;
+use bellows_types::app::Scale;
 
 pub(crate) use apps::{QUOTA_TENANT, draw_small_cluster, has_quota, quota};
 pub(super) use apps::draw_competing_apps;
@@ -41,18 +42,34 @@ pub(crate) struct CapacityWorkload {
 
 impl Simulation {
     /// Lets some of the apps have a fixed number of clients, each of which always has one request open.
+    ///
+    /// A policy's estimate wavers even under such a load. So each app gets a small `max`, and no clients or more than
+    /// that many replicas can serve.
     pub(super) fn begin_steady_demand(&mut self) {
+        if !self.clients.open.is_empty() {
+            return self.traffic_at(self.now + RETRY_MS, TrafficEvent::BeginSteadyDemand);
+        }
         self.event_log.note(self.now, "demand is constant", 0, 0);
         self.traffic.capacity.steady_since = Some(self.now);
         for index in 0..self.traffic.apps.len() {
-            let clients = self.traffic.random.pick(&[0, 0, 1, 1, 3, 8]).unwrap_or_default();
+            let replicas: u32 = self.traffic.random.pick(&[0, 0, 1, 1, 2, 4]).unwrap_or_default();
             let app = &mut self.traffic.apps[index];
             // This also ends the arrivals of the earlier phase.
-            app.phase += if app.is_active() == (clients > 0) { 2 } else { 1 };
+            app.phase += if app.is_active() == (replicas > 0) { 2 } else { 1 };
             app.program.variation_ms = 0;
-            if !matches!(app.program.work, WorkKind::Jobs { .. }) {
-                (0..clients).for_each(|_| self.send_steady_request(index));
+            let clients = match app.program.work {
+                WorkKind::Jobs { .. } => 0,
+                _ if replicas <= 1 => replicas,
+                _ => (replicas + 1) * app.concurrency_target().unwrap_or(1).min(2),
+            };
+            if let Scale::Auto(bounds) = &mut app.spec.scale {
+                bounds.max = bounds.max.min(replicas.max(1));
+                bounds.standby.replicas = bounds.standby.replicas.min(bounds.max);
+                bounds.spare = bounds.spare.min(bounds.max);
+                app.record.was_changed = true;
+                self.apply_app(index);
             }
+            (0..clients).for_each(|_| self.send_steady_request(index));
         }
     }
 

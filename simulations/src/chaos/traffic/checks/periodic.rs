@@ -65,7 +65,8 @@ impl Simulation {
         let capacity = count * app.program.threads.max(app.concurrency_target().unwrap_or(0)) as usize;
         let is_overloaded = match app.program.work {
             WorkKind::Jobs { .. } => {
-                app.is_active() && serving().all(|running| running.job_since.is_some() && !running.is_job_waiting)
+                let has_more_jobs = app.spec.metrics().is_empty() || self.known_jobs(index) > count as u64;
+                app.is_active() && has_more_jobs && serving().all(|one| one.job_since.is_some() && !one.is_job_waiting)
             }
             WorkKind::Requests | WorkKind::Connections => requests > 2 * capacity + 2,
             WorkKind::Queries | WorkKind::Calls(_) | WorkKind::BackgroundJobs(_) => false,

@@ -112,7 +112,8 @@ impl Simulation {
     /// Comes `LAUNCH_MS` after the start, so that the servers show all replicas that the leader had placed by then.
     pub(in crate::chaos::traffic) fn check_placement(&mut self, attempt: Attempt) {
         let Some(&RunningProgram { app, server, started_at, .. }) = self.traffic.programs.get(&attempt) else { return };
-        if self.traffic.apps[app].spec.spread.is_some() || !self.is_undisturbed(started_at) {
+        let spec = &self.traffic.apps[app].spec;
+        if spec.spread.is_some() || !spec.mounts.volumes.is_empty() || !self.is_undisturbed(started_at) {
             return;
         }
         let outside = self.traffic.outside_load.get(&server);

@@ -1,6 +1,7 @@
 //! Checks of a replica that is retired or stopped.
 
 use bellows_core::effect::{Order, OrderAction};
+use bellows_types::report::{Lifecycle, ReplicaReport};
 
 use crate::chaos::event::Attempt;
 use crate::chaos::simulation::Simulation;
@@ -44,6 +45,15 @@ impl Simulation {
                     // After the other orders of this step, which may unpark a replica instead.
                     self.traffic_at(self.now, TrafficEvent::CheckScaleDown { app });
                 }
+            }
+        }
+    }
+
+    /// An order that has not arrived is lost with its session.
+    pub(crate) fn forget_lost_retirements(&mut self, inventory: &[ReplicaReport]) {
+        for report in inventory.iter().filter(|report| !report.parked && report.lifecycle == Lifecycle::Running) {
+            if let Some(running) = self.traffic.programs.get_mut(&(report.id, report.attempt)) {
+                running.retired = None;
             }
         }
     }
