@@ -382,7 +382,10 @@ impl Simulation {
                 let Some(stream) = self.find_stream(index, node, session) else { return };
                 let specs = self.new_specs(index, stream, allowances.iter().map(|one| (one.app, one.digest)));
                 self.note_allowances(index, &allowances);
-                self.check_victims(&bookings);
+                // A leader that has been replaced without knowing it reaches no agent.
+                if self.leader() == Some(index) {
+                    self.check_victims(&bookings);
+                }
                 self.send_down(stream, ToAgent::Allowances { fence, session, version, specs, allowances, bookings });
             }
             Effect::CloseSession { node, session, .. } => self.close_session(index, node, session),

@@ -312,7 +312,9 @@ impl Simulation {
                 format!("{node} received order {} in {session}, expected {expected}", order.sequence)
             });
             self.check_order(number, node, fence, order);
-            self.check_retirement(order);
+            if self.leader() == Some(number) {
+                self.check_retirement(order);
+            }
             if order.reason.code == bellows_types::reason::BORROWED_CPU {
                 self.note_borrower(node, order.replica);
             }
@@ -390,8 +392,12 @@ impl Simulation {
         let others = seen.replicas.values().map(|slot| cluster.replicas.at(*slot));
         let declared = self.controllers[number].core.model().apps.get(&victim.app);
         let rank = |one| retirement_rank(one, declared.is_some_and(|app| app.serving().spec.spread.is_some()));
-        // An eviction frees capacity on one node.
-        let would_help = |other: &Replica| order.reason.code != "room" || other.node == victim.node;
+        // An eviction frees capacity on one node, and a ready replica outranks one that is not.
+        let is_alike = |other: &Replica| {
+            let was_awake = other.standby.as_ref().is_none_or(|one| one.report.state == bellows_types::report::StandbyState::Awake);
+            was_awake && other.resources == victim.resources && other.observed.ready <= victim.observed.ready
+        };
+        let would_help = |other: &Replica| order.reason.code != "room" || (other.node == victim.node && is_alike(other));
         let better = others.filter(|other| in_rotation(other) && would_help(other)).find(|other| rank(other) < rank(victim));
         let better = better.map(|other| format!("{} ({:?})", other.id, other.observed));
         let (id, seen, reason) = (victim.id, victim.observed.clone(), order.reason.text.clone());

@@ -433,8 +433,8 @@ impl Simulation {
             }
             agent::Effect::Traffic { fence, session, apps, replicas } => {
                 let mut report = core::input::TrafficReport { apps: apps.into_iter().map(app_traffic).collect(), replicas };
-                if self.options.injected_bug == InjectedBug::InterruptDemand && self.now % 40_000 < 10_000 {
-                    report.apps.iter_mut().for_each(|app| *app = core::input::AppTraffic { app: app.app, forwarded: Some(0), ..Default::default() });
+                if self.options.injected_bug == InjectedBug::InterruptDemand {
+                    self.interrupt_demand(&mut report);
                 }
                 self.send_in_session(index, (fence, session), ToController::Traffic(report));
             }

@@ -149,6 +149,9 @@ impl SimulatedNode {
                 let counters = self.processes.get(&replica).map(SimulatedProcess::counters);
                 self.inbox.push_back(agent::Input::Sampled { samples: vec![ReplicaSample { replica, attempt, counters }] });
             }
+            agent::Effect::WatchBusyMark { replica, attempt } => {
+                self.inbox.push_back(agent::Input::WorkerSampled { replica, attempt, sample: Default::default() });
+            }
             agent::Effect::Stop { replica, attempt, .. } => self.signal(replica, attempt),
             agent::Effect::Kill { replica, .. } => {
                 let in_job = self.last_jobs().find(|id| *id == replica);

@@ -1,4 +1,4 @@
-//! A request wakes a large app on a node that small idle servers fill. They end one by one, while other apps want each piece of their room.
+//! A request wakes a large app on a node that small servers of a lower priority fill. They end one by one, while other apps want each piece of their room.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +15,8 @@ use super::scenarios::{fixed_app, policy, room_for};
 use crate::random::RandomStream;
 
 const LONGEST_STOP_SECONDS: u64 = 9;
+/// A booking that waits longer looks for further replicas.
+const QUICK_STOP_SECONDS: u64 = 3;
 /// The longest stop, a start, a change of leader, and the new leader's wait for claims.
 const WAKE_SECONDS: u64 = LONGEST_STOP_SECONDS + 14;
 
@@ -29,14 +31,14 @@ pub fn wake_beside_small_servers(seed: u64) -> Result<(), String> {
     let node = cluster.join("node", room_for(places), BTreeMap::new()).ok_or("the node has not joined")?;
     cluster.queue.jobs = places;
     if random.below(2) == 0 {
-        cluster.request(Request::apply([on_queue("small")]));
+        cluster.request(Request::apply([AppSpec { priority: -1, ..on_queue("small") }]));
     } else {
-        for number in 0..places {
-            wake(&mut cluster, node, on_requests(&format!("small-{number}")), None)?;
-        }
+        let small = |number| AppSpec { priority: -1, scale: Scale::Fixed { replicas: 1 }, ..server(&format!("small-{number}")) };
+        cluster.request(Request::apply((0..places).map(small)));
     }
     run_checked(&mut cluster, 20)?;
     cluster.request(Request::apply([AppSpec {
+        priority: -2,
         ports: Vec::new(),
         traffic: Default::default(),
         drain_deadline: TIME_FOR_JOB,
@@ -46,12 +48,14 @@ pub fn wake_beside_small_servers(seed: u64) -> Result<(), String> {
 
     let before = ready(&cluster);
     require(before.len() as u64 == places, "the node is not full")?;
-    let stop_times = (0..20).map(|_| Millis(1_000 * random.between(1, LONGEST_STOP_SECONDS)));
+    let are_stops_quick = random.below(2) == 0;
+    let longest = if are_stops_quick { QUICK_STOP_SECONDS } else { LONGEST_STOP_SECONDS };
+    let stop_times = (0..20).map(|_| Millis(1_000 * random.between(1, longest)));
     cluster.agents.entry(node).and_modify(|agent| agent.stop_times = stop_times.collect());
     let large = AppSpec { resources: room_for(size), priority: random.below(2) as i32, ..on_requests("large") };
-    wake(&mut cluster, node, large, Some(random.between(2, 14)))?;
+    wake(&mut cluster, node, large, random.between(2, 14))?;
     let ended = before.difference(&ready(&cluster)).count() as u64;
-    require(ended == size, &format!("{ended} replicas have ended for the room of {size}"))
+    require(ended == size || !are_stops_quick, &format!("{ended} replicas have ended for the room of {size}"))
 }
 
 fn server(name: &str) -> AppSpec {
@@ -90,13 +94,13 @@ fn wake(
     cluster: &mut ElasticCluster,
     node: NodeId,
     spec: AppSpec,
-    new_leader_after: Option<u64>,
+    new_leader_after: u64,
 ) -> Result<(), String> {
     let name = spec.name.clone();
     cluster.request(Request::apply([spec]));
     let app = cluster.app(&name);
     for second in 0..WAKE_SECONDS {
-        if new_leader_after == Some(second) {
+        if new_leader_after == second {
             cluster.change_leader(true);
         }
         run_checked(cluster, 1)?;

@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate bellows_testkit;
 
+mod capacity;
 mod chaos;
 mod data;
 mod elastic;

@@ -299,7 +299,11 @@ fn park(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
 /// Stops a retiring replica without waiting for its requests.
 pub fn stop_now(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let now = ctx.now;
-    ctx.state.change(slot, |replica| replica.retirement.iter_mut().for_each(|retirement| retirement.deadline = now));
+    ctx.state.change(slot, |replica| {
+        if let Some(retirement) = &mut replica.retirement {
+            (retirement.cause, retirement.deadline) = (RetirementCause::Preempted, now);
+        }
+    });
     stop_at_deadline(ctx, slot);
 }
 

@@ -8,6 +8,7 @@ use super::claim::{Claim, OverdueBooking};
 use super::offers::{Harm, Holder, Offer};
 use super::search::Choice;
 use crate::autoscale::evaluate::lower_wanted_to_running;
+use crate::capacity::ledger::is_leaving;
 use crate::context::{ClusterView, LeaderContext};
 use crate::plan::retire::{retire, stop_now};
 use crate::plan::workers::{may_cut, uncut_deadline};
@@ -29,13 +30,25 @@ pub fn book(ctx: &mut LeaderContext<'_>, claim: Claim, choice: Choice) {
         ctx.state.to_plan.insert(offer.app);
     }
 
+    // A late booking keeps its slow sources beside the new ones, so that the replica starts when enough of either have left.
+    let mut size = choice.size;
+    let late = claim.overdue.filter(|overdue| overdue.is_late && overdue.id.node == choice.node);
+    for source in late.and_then(|late| ctx.state.bookings.get(late.id)).into_iter().flat_map(|late| &late.sources) {
+        let is_only_its_own = ctx.state.bookings.waiting_for(choice.node, *source).count() == 1;
+        let slow = ctx.state.replicas.get(*source).filter(|one| is_leaving(one) && !sources.contains(source));
+        if let Some(slow) = slow.filter(|_| is_only_its_own) {
+            size += slow.resources;
+            sources.push(*source);
+        }
+    }
+
     let own = ctx.state.bookings.on(choice.node).map(|(id, _)| id).filter(|id| claim.replaces(&ctx.view(), *id));
     let replaced: Vec<BookingId> = own.chain(claim.overdue.map(|overdue| overdue.id)).collect();
     replaced.into_iter().for_each(|id| drop(ctx.state.cancel_booking(id)));
 
     let purpose = if claim.is_trial { BookingPurpose::Trial } else { BookingPurpose::Replica };
     let retries = claim.overdue.map_or(0, |overdue| overdue.retries.saturating_add(overdue.is_late.into()));
-    ctx.state.book(choice.node, Booking { sources, retries, ..Booking::new(claim.app, purpose, choice.size, ctx.now) });
+    ctx.state.book(choice.node, Booking { sources, retries, ..Booking::new(claim.app, purpose, size, ctx.now) });
     ctx.state.hold_requests_longer(claim.app);
     ctx.state.to_plan.insert(claim.app);
 }

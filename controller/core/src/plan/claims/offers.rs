@@ -101,8 +101,12 @@ impl OfferCache {
             let counts = replica.counts();
             let is_ready = counts.current_ready + counts.outdated_ready > 0;
             let earlier = offered.entry((replica.app, is_ready)).or_default();
-            // Replicas that are starting or out of reach do not make up for a ready one.
-            let beside = if is_ready { status.counts.ready() } else { status.counts.staying() };
+            // Replicas that are starting or out of reach do not make up for one that serves.
+            let beside = match (is_ready, counts.overloaded > 0) {
+                (true, _) => status.counts.ready(),
+                (false, true) => (status.counts.ready() + status.counts.overloaded).min(status.counts.staying()),
+                (false, false) => status.counts.staying(),
+            };
             let position = beside.saturating_sub(status.counts.silent_ready + *earlier);
             *earlier += counts.staying();
             let cost = self.cost(view, status, replica, position);

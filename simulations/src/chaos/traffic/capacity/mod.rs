@@ -9,6 +9,7 @@ mod pool;
 
 use std::collections::BTreeMap;
 
+use bellows_core::input::{AppTraffic, TrafficReport};
 use bellows_core::state::metrics::MetricAssignment;
 use bellows_types::AppId;
 use bellows_types::app::Scale;
@@ -51,9 +52,15 @@ impl Simulation {
         }
         self.event_log.note(self.now, "demand is constant", 0, 0);
         self.traffic.capacity.steady_since = Some(self.now);
-        for index in 0..self.traffic.apps.len() {
-            let replicas: u32 = self.traffic.random.pick(&[0, 0, 1, 1, 2, 4]).unwrap_or_default();
+        // A caller has a higher index than its callee, which gets a client of its own for the time between two calls.
+        let mut called = Vec::new();
+        for index in (0..self.traffic.apps.len()).rev() {
+            let drawn: u32 = self.traffic.random.pick(&[0, 0, 1, 1, 2, 4]).unwrap_or_default();
+            let replicas = drawn.max(called.contains(&index).into());
             let app = &mut self.traffic.apps[index];
+            if let (WorkKind::Calls(callee), 1..) = (app.program.work, replicas) {
+                called.push(callee);
+            }
             // This also ends the arrivals of the earlier phase.
             app.phase += if app.is_active() == (replicas > 0) { 2 } else { 1 };
             app.program.variation_ms = 0;
@@ -70,6 +77,16 @@ impl Simulation {
                 self.apply_app(index);
             }
             (0..clients).for_each(|_| self.send_steady_request(index));
+        }
+    }
+
+    /// The injected bug: for a quarter of the time, the leader does not hear of requests that replicas work on.
+    pub(crate) fn interrupt_demand(&self, report: &mut TrafficReport) {
+        if self.traffic.capacity.steady_since.is_some() && self.now % 20_000 < 5_000 {
+            report.replicas.iter_mut().for_each(|(_, requests)| *requests = 0);
+            for app in report.apps.iter_mut().filter(|app| app.held == 0) {
+                *app = AppTraffic { app: app.app, forwarded: Some(0), ..AppTraffic::default() };
+            }
         }
     }
 

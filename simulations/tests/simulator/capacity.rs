@@ -1,0 +1,47 @@
+//! The rules of a full cluster hold while apps of all kinds compete for too few nodes, under all faults.
+
+use std::ops::Range;
+
+use bellows_sim::chaos::{self, ChaosOptions, ChaosReport, InjectedBug, SimulatedWorkload};
+
+/// What the seeds must have seen.
+const MUST_FIRE: [&str; 9] = [
+    "jobs begun",
+    "messages lost",
+    "pool servers created",
+    "queues that did not answer",
+    "ready replicas evicted",
+    "replicas that borrowed CPU",
+    "starts that hang",
+    "volumes created",
+    "wakes",
+];
+
+fn run(seeds: Range<u64>, injected_bug: InjectedBug) -> ChaosReport {
+    let workload = SimulatedWorkload::Capacity;
+    chaos::run(seeds, &ChaosOptions { workload, injected_bug, standby: true, ..ChaosOptions::default() })
+}
+
+#[test]
+fn sixteen_seeds_keep_the_rules() {
+    let report = run(0..16, InjectedBug::None);
+    assert!(report.holds(), "{report}");
+    for what in MUST_FIRE {
+        assert!(report.counts.contains_key(what), "no {what}\n{report}");
+    }
+}
+
+#[test]
+fn each_property_finds_its_injected_bug() {
+    let bugs = [
+        (InjectedBug::HideBookings, 0..4, 64),
+        (InjectedBug::HidePriorities, 0..4, 65),
+        (InjectedBug::HideEvictedExit, 0..4, 66),
+        (InjectedBug::ClaimBusyMarks, 0..4, 30),
+        (InjectedBug::InterruptDemand, 0..4, 67),
+    ];
+    for (bug, seeds, invariant) in bugs {
+        let report = run(seeds, bug);
+        assert!(report.failures.iter().any(|failure| failure.invariant == invariant), "{bug:?}: {report}");
+    }
+}
