@@ -316,7 +316,7 @@ impl Simulation {
                 self.check_retirement(order);
             }
             if order.reason.code == bellows_types::reason::BORROWED_CPU {
-                self.note_borrower(node, order.replica);
+                self.note_borrower(number, node, order.replica);
             }
         }
     }

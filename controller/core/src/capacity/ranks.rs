@@ -21,7 +21,7 @@ pub struct AppRanks {
     pub first_priority: i32,
     /// Declared by `min` or `replicas`.
     pub min: u32,
-    /// Required by the policies now.
+    /// Required by the load now. `spare` counts only while the app is in use.
     needed: u32,
     /// Includes what they have required lately, while the app is in use. Otherwise a demand that wavers around a whole
     /// number would lose a replica and take it back again and again.
@@ -67,7 +67,10 @@ impl AppRanks {
         };
         let needed = view.needed(app);
         let lately = scaling.required_lately(view.now, RESTS_FOR).min(wanted);
-        Self { min, needed, required: if first_tier == Some(Tier::Base) { lately } else { needed }, first_tier, ..fixed }
+        match first_tier {
+            Some(Tier::Base) => Self { min, needed, required: lately, first_tier, ..fixed },
+            _ => Self { min, needed: 0, required: needed, first_tier, ..fixed },
+        }
     }
 
     /// Returns the rank of the replica at this position. The first one has position 1.

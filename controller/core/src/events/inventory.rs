@@ -64,6 +64,7 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
         report_reboot(ctx, node, &boot_before);
     }
     let reported: BTreeSet<ReplicaId> = inventory.iter().map(|report| report.id).collect();
+    allowances::drop_ordered(ctx, node);
     end_unreported(ctx, node, &reported, rebooted);
     for mut report in remembered {
         // The proofs of ended replicas are not kept. Only the result of a run decides anything.

@@ -178,12 +178,13 @@ impl<'a> Checker<'a> {
             good.runs_like(one.revision) && one.retirement.as_deref().is_some_and(retired)
         };
         let count = replicas.iter().filter(sacrificed).count();
-        // The others may have been lost with their node since.
+        // The others may have been lost with their node since, or have been evicted by a higher priority.
+        let is_new = |one: &&Replica| one.retirement.as_ref().is_some_and(|it| it.since == self.view.now);
         let serving = status.counts.current + status.counts.outdated + status.counts.held + status.counts.lost;
         let wanted = status.scaling.as_ref().map_or(declared.wanted, |scaling| scaling.wanted);
         let was_unready =
             |one: &&Replica| one.retirement.as_ref().is_some_and(|it| it.reason.code == UNREADY_FOR_TRIAL);
-        let is_harmless = serving > 0 || wanted == 0 || replicas.iter().filter(sacrificed).all(was_unready);
+        let is_harmless = serving > 0 || wanted == 0 || replicas.iter().filter(sacrificed).all(|one| was_unready(one) || !is_new(one));
         self.require(count == 0 || count == 1 && is_harmless, 19, || {
             format!("{id} retires {count} good replicas for revision {}, {serving} are left", declared.current.number)
         });

@@ -70,6 +70,9 @@ fn evict(ctx: &mut LeaderContext<'_>, claim: Claim, offer: &Offer, slot: Replica
     trial::accept_first_revision(ctx, offer.app, slot);
     retire(ctx, slot, cause, Reason::new(ROOM, text), deadline);
 
+    if let Some(status) = ctx.state.apps.get_mut(&offer.app).filter(|_| role == ReplicaRole::Trial) {
+        status.trial.replaces_one = false;
+    }
     if role == ReplicaRole::Trial && offer.cost.rank == Rank::Surplus {
         // The next test replica must not take the capacity back.
         failures::note_crash(ctx, offer.app, node, role);

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 
 use bellows_types::capacity::AppBooking;
 use bellows_types::reason::ROOM;
-use bellows_types::{AppId, Bytes, ReplicaId};
+use bellows_types::{AppId, Bytes, NodeId, ReplicaId};
 
-use crate::chaos::event::ServerIndex;
+use crate::chaos::event::{ControllerIndex, ServerIndex};
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::AppIndex;
 use crate::chaos::traffic::programs::RunningProgram;
@@ -58,11 +58,16 @@ impl Simulation {
         self.check_beside_bookings(server, app, size.memory);
     }
 
-    pub(crate) fn note_borrower(&mut self, node: bellows_types::NodeId, replica: ReplicaId) {
+    /// It does not wait for victims that free only CPU, so no list names those.
+    pub(crate) fn note_borrower(&mut self, controller: ControllerIndex, node: NodeId, replica: ReplicaId) {
         self.counts.count("replicas that borrowed CPU");
         for server in self.servers.iter_mut().filter(|server| server.node == Some(node)) {
             server.runtime.borrowers.insert(replica);
         }
+        let Some(app) = self.controllers[controller].core.state().and_then(|state| Some(state.replicas.get(replica)?.app)) else { return };
+        let is_victim = |one: &RunningProgram| self.servers[one.server].node == Some(node) && one.retired == Some((self.now, ROOM.to_owned()));
+        let victims: Vec<ReplicaId> = self.traffic.programs.iter().filter(|(_, one)| is_victim(one)).map(|(attempt, _)| attempt.0).collect();
+        victims.into_iter().for_each(|victim| self.note_right_to_cut(app, victim));
     }
 
     pub(crate) fn note_borrower_without_leader(&mut self, server: ServerIndex, replica: ReplicaId) {

@@ -45,6 +45,10 @@ impl Simulation {
         if !self.is_calm() {
             self.traffic.calm_since = self.now;
         }
+        // A pool drains its servers without the operator.
+        if self.has_capacity_workload() && self.open_servers().count() < self.servers.iter().filter(|one| one.on).count() {
+            self.traffic.apps.iter_mut().for_each(|app| app.record.was_changed = true);
+        }
         for index in 0..self.traffic.apps.len() {
             let open = || self.traffic.requests.values().filter(|request| request.app == index);
             let requested_since = open().map(|request| request.arrived).min();

@@ -7,7 +7,7 @@ use crate::chaos::event::Attempt;
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::apps::WorkKind;
 use crate::chaos::traffic::programs::RunningProgram;
-use crate::chaos::traffic::{AppIndex, TrafficEvent};
+use crate::chaos::traffic::{AppIndex, QUOTA_TENANT, TrafficEvent};
 
 /// The leader learns of a request within this time, and an agent of an order.
 const MESSAGE_MS: u64 = 200;
@@ -60,7 +60,9 @@ impl Simulation {
 
     pub(in crate::chaos::traffic) fn check_scale_down(&mut self, index: AppIndex) {
         let app = &self.traffic.apps[index];
-        let Some(bounds) = app.bounds().filter(|_| !app.record.was_changed) else { return };
+        // A quota caps the count at once.
+        let has_quota = self.has_capacity_workload() && self.options.accounts && app.spec.tenant == QUOTA_TENANT;
+        let Some(bounds) = app.bounds().filter(|_| !app.record.was_changed && !has_quota) else { return };
         let (now, grace) =
             (self.now, if bounds.auto_idle_grace { SHORTEST_AUTO_GRACE_MS } else { bounds.idle_grace.0 });
         // The same step may take another replica for its room, which the idle grace does not prevent.
