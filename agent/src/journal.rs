@@ -7,11 +7,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use bellows_agent_core::Record;
+use bellows_types::Leadership;
+use bellows_types::capacity::AppBooking;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use prost::Message;
-use bellows_types::Leadership;
-use bellows_types::capacity::AppBooking;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 

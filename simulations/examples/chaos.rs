@@ -11,7 +11,11 @@ fn main() {
     let named = |bug: &&InjectedBug| words.iter().any(|word| *word == format!("{bug:?}"));
     let injected_bug = InjectedBug::ALL.iter().find(named).copied().unwrap_or_default();
     let keep_event_log = words.iter().any(|word| word == "log");
-    let workload = match words.iter().map(String::as_str).find(|word| matches!(*word, "scaling" | "data" | "traffic" | "capacity")) {
+    let workload = match words
+        .iter()
+        .map(String::as_str)
+        .find(|word| matches!(*word, "scaling" | "data" | "traffic" | "capacity"))
+    {
         Some("data") => SimulatedWorkload::Data,
         Some("traffic") => SimulatedWorkload::Traffic,
         Some("capacity") => SimulatedWorkload::Capacity,

@@ -389,7 +389,9 @@ impl Simulation {
                 self.send_down(stream, ToAgent::Allowances { fence, session, version, specs, allowances, bookings });
             }
             Effect::CloseSession { node, session, .. } => self.close_session(index, node, session),
-            Effect::ReadMetrics { node, session, apps, stopped } => self.assign_metrics(index, (node, session), apps, &stopped),
+            Effect::ReadMetrics { node, session, apps, stopped } => {
+                self.assign_metrics(index, (node, session), apps, &stopped)
+            }
             // Simulated agents report no images, so the leader sends them no list.
             Effect::KeepImages { .. } => {}
             // Simulated clients use no TLS.

@@ -21,7 +21,10 @@ pub const INVARIANTS: [(u32, &str); 67] = [
     (4, "members agree on every index of the log"),
     (5, "an acknowledged change is not lost"),
     (6, "a replica is stopped only by an order with its id, in standby, or when disconnected as its app declares"),
-    (7, "the declared resources of a node's processes, less what is swapped out and borrowed CPU, fit into its capacity"),
+    (
+        7,
+        "the declared resources of a node's processes, less what is swapped out and borrowed CPU, fit into its capacity",
+    ),
     (8, "a replica id is used once, under its leader's fence"),
     (9, "a replica has one process at a time, and none after its stop or end"),
     (10, "an app has no more replicas on a node than max_per_node"),
@@ -394,11 +397,14 @@ impl Simulation {
         let rank = |one| retirement_rank(one, declared.is_some_and(|app| app.serving().spec.spread.is_some()));
         // An eviction frees capacity on one node, and a ready replica outranks one that is not.
         let is_alike = |other: &Replica| {
-            let was_awake = other.standby.as_ref().is_none_or(|one| one.report.state == bellows_types::report::StandbyState::Awake);
+            let was_awake =
+                other.standby.as_ref().is_none_or(|one| one.report.state == bellows_types::report::StandbyState::Awake);
             was_awake && other.resources == victim.resources && other.observed.ready <= victim.observed.ready
         };
-        let would_help = |other: &Replica| order.reason.code != "room" || (other.node == victim.node && is_alike(other));
-        let better = others.filter(|other| in_rotation(other) && would_help(other)).find(|other| rank(other) < rank(victim));
+        let would_help =
+            |other: &Replica| order.reason.code != "room" || (other.node == victim.node && is_alike(other));
+        let better =
+            others.filter(|other| in_rotation(other) && would_help(other)).find(|other| rank(other) < rank(victim));
         let better = better.map(|other| format!("{} ({:?})", other.id, other.observed));
         let (id, seen, reason) = (victim.id, victim.observed.clone(), order.reason.text.clone());
         self.invariants
@@ -446,7 +452,9 @@ impl Simulation {
             agent::Record::Ended { replica, .. } => {
                 self.invariants.ended.insert((server, *replica));
             }
-            agent::Record::Ordered { replica, app, reason, .. } if reason.code == "allowance" && self.invariants.delivery.is_none() => {
+            agent::Record::Ordered { replica, app, reason, .. }
+                if reason.code == "allowance" && self.invariants.delivery.is_none() =>
+            {
                 self.note_own_start(server, *replica, *app);
             }
             agent::Record::Ordered { .. } | agent::Record::Parked { .. } => {}

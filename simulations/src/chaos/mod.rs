@@ -41,11 +41,11 @@ mod specs;
 mod standby;
 mod traffic;
 
-pub(crate) use specs::{find_spec, run_spec};
 pub use invariants::{INVARIANTS, InvariantViolation};
 pub use release::{CrashTime, ReleaseEvent, ReleaseScenario, ReleaseStep};
 pub use report::{ChaosReport, SeedFailure, SeedReport};
 pub use restore::RestoreEvidence;
+pub(crate) use specs::{find_spec, run_spec};
 pub use standby::wake_time;
 pub use traffic::{ReplayOutcome, ReplayedApp, replay};
 

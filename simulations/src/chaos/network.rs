@@ -128,7 +128,15 @@ pub(crate) struct SimulatedNetwork {
 impl SimulatedNetwork {
     pub(crate) fn new(seed: u64) -> Self {
         let random = RandomStream::new(seed, "network");
-        Self { random, partitions: Vec::new(), delays_until: 0, losses_until: 0, duplicates_until: 0, calm: false, has_only_storms: false }
+        Self {
+            random,
+            partitions: Vec::new(),
+            delays_until: 0,
+            losses_until: 0,
+            duplicates_until: 0,
+            calm: false,
+            has_only_storms: false,
+        }
     }
 
     pub(crate) fn blocked(&self, from: usize, to: usize) -> bool {

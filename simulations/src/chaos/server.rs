@@ -432,7 +432,8 @@ impl Simulation {
                 self.send_in_session(index, (fence, session), ToController::Subscribe { apps, dropped });
             }
             agent::Effect::Traffic { fence, session, apps, replicas } => {
-                let mut report = core::input::TrafficReport { apps: apps.into_iter().map(app_traffic).collect(), replicas };
+                let mut report =
+                    core::input::TrafficReport { apps: apps.into_iter().map(app_traffic).collect(), replicas };
                 if self.options.injected_bug == InjectedBug::InterruptDemand {
                     self.interrupt_demand(&mut report);
                 }

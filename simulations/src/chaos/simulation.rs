@@ -15,7 +15,7 @@ use super::report::{SeedFailure, SeedReport};
 use super::restore::RestoreProgress;
 use super::server::SimulatedServer;
 use super::standby::StandbyWorkload;
-use super::traffic::{TrafficEvent, TrafficWorkload, POOL_SERVERS, draw_capacities, draw_small_cluster, has_quota};
+use super::traffic::{POOL_SERVERS, TrafficEvent, TrafficWorkload, draw_capacities, draw_small_cluster, has_quota};
 use super::{ChaosOptions, INVARIANTS, SimulatedWorkload};
 use crate::random::RandomStream;
 use bellows_core::model::Model;

@@ -147,7 +147,8 @@ impl SimulatedNode {
             }
             agent::Effect::Sample { replica, attempt } => {
                 let counters = self.processes.get(&replica).map(SimulatedProcess::counters);
-                self.inbox.push_back(agent::Input::Sampled { samples: vec![ReplicaSample { replica, attempt, counters }] });
+                self.inbox
+                    .push_back(agent::Input::Sampled { samples: vec![ReplicaSample { replica, attempt, counters }] });
             }
             agent::Effect::WatchBusyMark { replica, attempt } => {
                 self.inbox.push_back(agent::Input::WorkerSampled { replica, attempt, sample: Default::default() });
@@ -184,8 +185,11 @@ impl SimulatedNode {
     /// A worker takes jobs before it is ready.
     fn signal(&mut self, replica: ReplicaId, attempt: u32) {
         self.inbox.push_back(agent::Input::StopSignalSent { replica, attempt });
-        let Some(process) = self.processes.get_mut(&replica).filter(|process| process.exits_at.is_none()) else { return };
-        let job_time = process.is_worker.then(|| Millis(JOB_STEP.0 * (1 + (self.now - process.started_at).0 / 1_000 % 4)));
+        let Some(process) = self.processes.get_mut(&replica).filter(|process| process.exits_at.is_none()) else {
+            return;
+        };
+        let job_time =
+            process.is_worker.then(|| Millis(JOB_STEP.0 * (1 + (self.now - process.started_at).0 / 1_000 % 4)));
         match job_time.or_else(|| self.stop_times.pop()) {
             Some(time) => process.exits_at = Some(self.now + time),
             None => self.exit(replica, ExitStatus::Code(0)),
@@ -233,7 +237,10 @@ impl SimulatedNode {
             limited_by: "its disk is full".to_owned(),
         };
         let heartbeat = agent::Input::Heartbeat { load: NodeUsage { used, ..NodeUsage::default() } };
-        self.step(now, [agent::Input::Tick, agent::Input::Sampled { samples }, agent::Input::Headroom(headroom), heartbeat])
+        self.step(
+            now,
+            [agent::Input::Tick, agent::Input::Sampled { samples }, agent::Input::Headroom(headroom), heartbeat],
+        )
     }
 
     pub fn reports(&self) -> impl Iterator<Item = ReplicaReport> + use<> {

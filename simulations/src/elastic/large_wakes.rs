@@ -33,7 +33,11 @@ pub fn wake_beside_small_servers(seed: u64) -> Result<(), String> {
     if random.below(2) == 0 {
         cluster.request(Request::apply([AppSpec { priority: -1, ..on_queue("small") }]));
     } else {
-        let small = |number| AppSpec { priority: -1, scale: Scale::Fixed { replicas: 1 }, ..server(&format!("small-{number}")) };
+        let small = |number| AppSpec {
+            priority: -1,
+            scale: Scale::Fixed { replicas: 1 },
+            ..server(&format!("small-{number}"))
+        };
         cluster.request(Request::apply((0..places).map(small)));
     }
     run_checked(&mut cluster, 20)?;
@@ -90,12 +94,7 @@ fn on_queue(name: &str) -> AppSpec {
 }
 
 /// Declares an app, and holds one request until it is ready.
-fn wake(
-    cluster: &mut ElasticCluster,
-    node: NodeId,
-    spec: AppSpec,
-    new_leader_after: u64,
-) -> Result<(), String> {
+fn wake(cluster: &mut ElasticCluster, node: NodeId, spec: AppSpec, new_leader_after: u64) -> Result<(), String> {
     let name = spec.name.clone();
     cluster.request(Request::apply([spec]));
     let app = cluster.app(&name);

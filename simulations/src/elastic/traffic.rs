@@ -62,10 +62,11 @@ impl RequestFlow {
 
     fn run_second(&mut self, cluster: &mut ElasticCluster, arrivals: u64) {
         let reports = cluster.agents.values().flat_map(|agent| agent.reports());
-        let serving: BTreeMap<_, _> = (reports.filter(|report| report.app == self.app && report.ready && !report.parked))
-            .zip(0..)
-            .map(|(report, place)| (report.id, (place, report.reserved.cpu)))
-            .collect();
+        let serving: BTreeMap<_, _> = (reports
+            .filter(|report| report.app == self.app && report.ready && !report.parked))
+        .zip(0..)
+        .map(|(report, place)| (report.id, (place, report.reserved.cpu)))
+        .collect();
         let capacity = serving.len() as u64 * PER_REPLICA_SECOND;
         let served = capacity.min(self.waiting + arrivals);
         self.waiting += arrivals;

@@ -135,7 +135,9 @@ impl<'a> Checker<'a> {
         let used = replicas.iter().find(|one| status.allowances.contains_key(&one.id)).map(|one| one.id);
         self.require(used.is_none(), 18, || format!("{used:?} is a replica and still an allowance"));
         if let Some(bounds) = self.bounds(id) {
-            self.require(valid <= bounds.max as usize, 18, || format!("{id}: {valid} allowances of {}", bounds.max));
+            self.require(valid <= bounds.max as usize, 18, || {
+                format!("{id} has {valid} allowances of {}: {own:?}", bounds.max)
+            });
         }
     }
 
@@ -184,7 +186,11 @@ impl<'a> Checker<'a> {
         let wanted = status.scaling.as_ref().map_or(declared.wanted, |scaling| scaling.wanted);
         let was_unready =
             |one: &&Replica| one.retirement.as_ref().is_some_and(|it| it.reason.code == UNREADY_FOR_TRIAL);
-        let is_harmless = serving > 0 || wanted == 0 || replicas.iter().filter(sacrificed).all(|one| was_unready(one) || !is_new(one));
+        let has_evicted = replicas.iter().any(|one| one.is_retiring_for_room() && !sacrificed(&one));
+        let is_harmless = serving > 0
+            || has_evicted
+            || wanted == 0
+            || replicas.iter().filter(sacrificed).all(|one| was_unready(one) || !is_new(one));
         self.require(count == 0 || count == 1 && is_harmless, 19, || {
             format!("{id} retires {count} good replicas for revision {}, {serving} are left", declared.current.number)
         });

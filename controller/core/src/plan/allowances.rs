@@ -138,7 +138,8 @@ pub fn confirmed(ctx: &mut LeaderContext<'_>, node: NodeId, version: u64) {
 /// Drops the reported allowances whose replicas this leader has ordered. The order was lost, and its id is not used again.
 pub fn drop_ordered(ctx: &mut LeaderContext<'_>, node: NodeId) {
     let reported = ctx.state.node(node).map(|status| status.facts.allowances.clone()).unwrap_or_default();
-    let (ordered, unused): (Vec<_>, Vec<_>) = reported.into_iter().partition(|one| ctx.state.replicas.find(one.id).is_some());
+    let (ordered, unused): (Vec<_>, Vec<_>) =
+        reported.into_iter().partition(|one| ctx.state.replicas.find(one.id).is_some());
     if let Some(status) = ctx.state.node_mut(node).filter(|_| !ordered.is_empty()) {
         status.facts.allowances = unused;
         ctx.state.allowance_changes.insert(node);

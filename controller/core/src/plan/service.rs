@@ -152,7 +152,8 @@ fn decide(declared: &App, observed: &Observation) -> Decision {
             ..plan
         };
     }
-    let waits_for_wake = plan.start + plan.replace > 0 && observed.is_only_wake_delayed;
+    let has_only_standby = observed.is_only_wake_delayed || (observed.prefers_standby && declared.stops_first());
+    let waits_for_wake = plan.start + plan.replace > 0 && has_only_standby;
     if observed.prefers_standby {
         plan = ReplicaPlan { start: 0, replace: 0, ..plan };
     }

@@ -134,8 +134,9 @@ pub fn wake(ctx: &mut LeaderContext<'_>, app: AppId, count: u32) -> u32 {
     let least =
         view.model.apps.get(&app).and_then(|declared| view.bounds(declared)).map_or(u32::MAX, |bounds| bounds.min);
     let is_urgent = status.requests.held > 0 || status.counts.current < least;
-    let is_available =
-        |replica: &Replica| !is_freeing_for_other(&view, replica) && (!replica.has_delayed_wake() || borrows_cpu(&view, replica));
+    let is_available = |replica: &Replica| {
+        !is_freeing_for_other(&view, replica) && (!replica.has_delayed_wake() || borrows_cpu(&view, replica))
+    };
     let candidates = ranked(&view, app).into_iter().filter(|(_, replica)| is_available(replica));
     let candidates: Vec<ReplicaSlot> = candidates.map(|(slot, _)| slot).collect();
     let mut woken = 0;
@@ -182,7 +183,7 @@ fn wake_one(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) -> bool {
 /// Returns whether the only replica that the app may have waits for room to wake. It then claims room as an unplaced replica does.
 pub fn is_only_replica_delayed(view: &ClusterView<'_>, app: AppId) -> bool {
     let stops_first = view.model.apps.get(&app).is_some_and(App::stops_first);
-    stops_first && reachable(view, app).any(|(_, one)| one.has_delayed_wake() || is_freeing_for_other(view, one))
+    stops_first && reachable(view, app).any(|(_, replica)| replica.has_delayed_wake())
 }
 
 /// Returns whether a replica is being swapped out, and another app has booked what that frees.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::capacity::ledger::{NodeLedger, available_to, has_booked};
+use crate::capacity::ranks::AppRanks;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, NodeId, ReplicaId};
@@ -19,7 +20,7 @@ use crate::placement::spread::SpreadState;
 use crate::placement::succession;
 use crate::state::allowance::{Allowance, GrantedAllowance};
 use crate::state::app::Unplaced;
-use crate::state::bookings::BookingPurpose;
+use crate::state::bookings::{Booking, BookingPurpose};
 use crate::state::outbox::PendingOrder;
 use crate::state::placement::{PlacementDecision, StartReason};
 use crate::state::rejections::Rejections;
@@ -163,8 +164,17 @@ pub fn may_borrow_cpu(view: &ClusterView<'_>, app: AppId) -> bool {
 
 /// Returns whether a replica for which the app has a booking on the node may start or wake despite what is `lacking`.
 pub fn may_start_on_borrowed_cpu(view: &ClusterView<'_>, app: AppId, node: NodeId, lacking: Resources) -> bool {
-    let can_lend = view.state.node(node).is_some_and(|status| status.facts.has(RANKS));
-    lacking.memory.0 == 0 && can_lend && has_booked(view, app, node) && may_borrow_cpu(view, app)
+    lacking.memory.0 == 0 && has_booked(view, app, node) && may_borrow_cpu(view, app) && lends_cpu(view, app, node)
+}
+
+/// A borrower would take the CPU that a higher priority has booked, and would be evicted for it at once.
+pub fn lends_cpu(view: &ClusterView<'_>, app: AppId, node: NodeId) -> bool {
+    let own_priority = AppRanks::of(view, app).first_priority;
+    let is_awaited = |booking: &Booking| {
+        booking.size.cpu.0 > 0 && view.priority(booking.app) > own_priority && !may_borrow_cpu(view, booking.app)
+    };
+    view.state.node(node).is_some_and(|status| status.facts.has(RANKS))
+        && !view.state.bookings.on(node).any(|(_, booking)| is_awaited(booking))
 }
 
 /// Calls `decide` with the filters for one more replica of an app.

@@ -32,14 +32,18 @@ impl Simulation {
     }
 
     pub(crate) fn waits_for_room(&self, server: ServerIndex, replica: agent::ReplicaId) -> bool {
-        matches!(self.standby_state(server, replica), Some(StandbyState::WaitingForRoom | StandbyState::WaitingForStops))
+        matches!(
+            self.standby_state(server, replica),
+            Some(StandbyState::WaitingForRoom | StandbyState::WaitingForStops)
+        )
     }
 
     pub(super) fn check_wake(&mut self, server: ServerIndex, attempt: Attempt, before: ProcessStandby) {
         self.note_borrower_without_leader(server, attempt.0);
         let known = &self.servers[server];
         let (reserved, capacity) = (known.runtime.reserved_without_borrowed_cpu(), known.capacity);
-        if let Some(app) = known.runtime.processes.get(&attempt).filter(|_| before.swapped.is_some()).map(|one| one.app) {
+        if let Some(app) = known.runtime.processes.get(&attempt).filter(|_| before.swapped.is_some()).map(|one| one.app)
+        {
             self.check_beside_bookings(server, app, agent::Bytes(0));
         }
         self.invariants.require(reserved.fits(&capacity), 50, || {

@@ -7,8 +7,8 @@ use super::capacity::draw_competing_apps;
 use super::requests::RequestSender;
 use super::{AppIndex, TrafficEvent};
 use crate::chaos::InjectedBug;
-use crate::chaos::event::SimulationEvent;
 use crate::chaos::client_workload::RequestTarget;
+use crate::chaos::event::SimulationEvent;
 use crate::chaos::simulation::Simulation;
 
 impl Simulation {

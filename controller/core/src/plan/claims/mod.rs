@@ -10,11 +10,10 @@ mod search;
 
 use std::collections::{BTreeMap, BinaryHeap};
 
-use bellows_types::capability::RANKS;
 use bellows_types::capacity::LATE_AFTER;
 use bellows_types::{AppId, AppSpec, CpuMilli, Millis, NodeId, Resources};
 
-use super::start::{may_borrow_cpu, with_request};
+use super::start::{lends_cpu, may_borrow_cpu, with_request};
 use crate::autoscale::evaluate::lower_wanted;
 use crate::capacity::ledger::NodeLedger;
 use crate::context::{ClusterView, LeaderContext};
@@ -174,8 +173,8 @@ fn find(ctx: &mut LeaderContext<'_>, search: &mut Search, claim: Claim) -> Optio
             return found;
         }
         let lends = |node| {
-            let facts = view.state.node(node).map(|status| &status.facts);
-            facts.is_some_and(|facts| facts.has(RANKS) && spec.resources.fits(&facts.capacity)) && suits(node)
+            let fits = view.state.node(node).is_some_and(|status| spec.resources.fits(&status.facts.capacity));
+            fits && suits(node) && lends_cpu(view, app, node)
         };
         search.add_all_nodes(view);
         search.find(view, &Need { borrows_cpu: true, suits: &lends, ..need })

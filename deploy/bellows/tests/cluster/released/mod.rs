@@ -2,6 +2,7 @@
 
 mod cluster;
 mod first_state;
+mod full_upgrade;
 mod json;
 mod offered;
 mod served;

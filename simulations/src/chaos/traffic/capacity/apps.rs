@@ -78,7 +78,12 @@ fn queue_worker(random: &mut RandomStream) -> SimulatedApp {
         let options = SourceOptions { period: Millis(1_000), ..SourceOptions::default() };
         let source = MetricSource::Http { url: "http://queue.test".to_owned(), field: String::new(), options };
         bounds.policies.clear();
-        bounds.metrics.push(MetricPolicy { name: "jobs".to_owned(), target: MetricValue::whole(1), fallback: None, source });
+        bounds.metrics.push(MetricPolicy {
+            name: "jobs".to_owned(),
+            target: MetricValue::whole(1),
+            fallback: None,
+            source,
+        });
     }
     let work = WorkKind::Jobs { holds_mark: random.permille(400) };
     let program = program(random.between(1, 2_000), 1, work, one_of(random, &[1_000, 8_000, 30_000]));

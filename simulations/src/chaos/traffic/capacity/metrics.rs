@@ -38,9 +38,12 @@ impl Simulation {
             self.traffic.capacity.metric_fails_until = self.now + self.traffic.random.between(2_000, 30_000);
         }
         for (app, (stream, assignment)) in self.traffic.capacity.readers.clone() {
-            let Some(index) = (0..self.traffic.apps.len()).find(|index| self.app_id(*index) == Some(app)) else { continue };
+            let Some(index) = (0..self.traffic.apps.len()).find(|index| self.app_id(*index) == Some(app)) else {
+                continue;
+            };
             let known = &self.streams[stream];
-            let (controller, session, server) = (known.controller, SessionId(known.session), &self.servers[known.server]);
+            let (controller, session, server) =
+                (known.controller, SessionId(known.session), &self.servers[known.server]);
             let is_open = server.stream == Some(stream)
                 && !self.stream_blocked(stream, StreamEnd::Controller)
                 && self.controllers[controller].life == known.controller_life

@@ -14,8 +14,8 @@ use bellows_core::state::metrics::MetricAssignment;
 use bellows_types::AppId;
 use bellows_types::app::Scale;
 
-pub(crate) use apps::{QUOTA_TENANT, draw_small_cluster, has_quota, quota};
 pub(super) use apps::draw_competing_apps;
+pub(crate) use apps::{QUOTA_TENANT, draw_small_cluster, has_quota, quota};
 pub(crate) use pool::{POOL_SERVERS, draw_pools};
 
 use super::requests::RequestSender;

@@ -44,10 +44,14 @@ impl Simulation {
         let known = &self.servers[server];
         let others = known.bookings.iter().filter(|booking| booking.app != app);
         let sources: BTreeSet<ReplicaId> = others.flat_map(|booking| booking.sources.iter().copied()).collect();
-        let booked = self.booked_for_others(server, Some(app)) - self.memory_on(server, |replica, _| sources.contains(&replica));
+        let booked =
+            self.booked_for_others(server, Some(app)) - self.memory_on(server, |replica, _| sources.contains(&replica));
         let (used, capacity) = (known.runtime.reserved().memory + added, known.capacity.memory);
         self.invariants.require(used + booked <= capacity, 64, || {
-            format!("{app} takes server {server} to {used} of {capacity}, and {booked} are booked: {:?}", known.bookings)
+            format!(
+                "{app} takes server {server} to {used} of {capacity}, and {booked} are booked: {:?}",
+                known.bookings
+            )
         });
     }
 
@@ -64,9 +68,16 @@ impl Simulation {
         for server in self.servers.iter_mut().filter(|server| server.node == Some(node)) {
             server.runtime.borrowers.insert(replica);
         }
-        let Some(app) = self.controllers[controller].core.state().and_then(|state| Some(state.replicas.get(replica)?.app)) else { return };
-        let is_victim = |one: &RunningProgram| self.servers[one.server].node == Some(node) && one.retired == Some((self.now, ROOM.to_owned()));
-        let victims: Vec<ReplicaId> = self.traffic.programs.iter().filter(|(_, one)| is_victim(one)).map(|(attempt, _)| attempt.0).collect();
+        let Some(app) =
+            self.controllers[controller].core.state().and_then(|state| Some(state.replicas.get(replica)?.app))
+        else {
+            return;
+        };
+        let is_victim = |one: &RunningProgram| {
+            self.servers[one.server].node == Some(node) && one.retired == Some((self.now, ROOM.to_owned()))
+        };
+        let victims: Vec<ReplicaId> =
+            self.traffic.programs.iter().filter(|(_, one)| is_victim(one)).map(|(attempt, _)| attempt.0).collect();
         victims.into_iter().for_each(|victim| self.note_right_to_cut(app, victim));
     }
 
@@ -94,7 +105,8 @@ impl Simulation {
     fn note_right_to_cut(&mut self, claimant: AppId, source: ReplicaId) {
         let Some(claimant) = self.app_index(claimant).map(|index| &self.traffic.apps[index]) else { return };
         for (_, victim) in self.traffic.programs.range_mut((source, 0)..=(source, u32::MAX)) {
-            victim.is_preempted |= claimant.spec.priority > self.traffic.apps[victim.app].spec.priority || claimant.min() > 0;
+            victim.is_preempted |=
+                claimant.spec.priority > self.traffic.apps[victim.app].spec.priority || claimant.min() > 0;
         }
     }
 
@@ -102,7 +114,11 @@ impl Simulation {
         let app = &self.traffic.apps[index];
         let (own, other) = (app.spec.priority, self.highest_priority_of_callers(claimant));
         // The operator's last change may not have been committed yet.
-        if own < other || index == claimant || !self.is_calm_since(self.now - DEMAND_MS) || !self.clients.open.is_empty() {
+        if own < other
+            || index == claimant
+            || !self.is_calm_since(self.now - DEMAND_MS)
+            || !self.clients.open.is_empty()
+        {
             return;
         }
         let left = self.traffic.programs_of(index).filter(|(_, one)| one.retired.is_none()).count() as u32;
@@ -112,7 +128,9 @@ impl Simulation {
         let is_short = has_lasted(app.record.capacity.held_since) && app.concurrency_target().is_some();
         let holds = left >= app.min().max(is_in_use.into()) && !(is_short && own > other);
         let name = self.traffic.apps[claimant].spec.name.clone();
-        self.require_of_app(holds, 65, index, || format!("with priority {own} it is left with {left} replicas by {name} ({other})"));
+        self.require_of_app(holds, 65, index, || {
+            format!("with priority {own} it is left with {left} replicas by {name} ({other})")
+        });
     }
 
     /// Checks that an app with held requests does not wait beside capacity that is booked for it and free.
@@ -124,6 +142,7 @@ impl Simulation {
             let free = known.capacity.memory - known.runtime.reserved().memory - self.booked_for_others(server, id);
             own.is_some_and(|own| self.memory_on(server, |replica, _| own.sources.contains(&replica)) == Bytes(0))
                 && self.traffic.apps[index].spec.resources.memory <= free
+                && !self.awaits_cpu_for_higher_priority(server, index)
         };
         let waits = self.waits_for_first_replica(index) && self.open_servers().any(is_ready);
         let since = &mut self.traffic.apps[index].record.capacity.booking_ready_since;

@@ -45,10 +45,6 @@ impl Simulation {
         if !self.is_calm() {
             self.traffic.calm_since = self.now;
         }
-        // A pool drains its servers without the operator.
-        if self.has_capacity_workload() && self.open_servers().count() < self.servers.iter().filter(|one| one.on).count() {
-            self.traffic.apps.iter_mut().for_each(|app| app.record.was_changed = true);
-        }
         for index in 0..self.traffic.apps.len() {
             let open = || self.traffic.requests.values().filter(|request| request.app == index);
             let requested_since = open().map(|request| request.arrived).min();
@@ -122,7 +118,8 @@ impl Simulation {
         let is_launching = processes().filter(|process| Some(process.app) == id).count()
             > self.traffic.programs.values().filter(|one| one.app == index).count();
         // A quota caps the counts before any rank.
-        let of_tenant = processes().filter(|one| self.specs.get(&one.spec).is_some_and(|spec| spec.tenant == QUOTA_TENANT));
+        let of_tenant =
+            processes().filter(|one| self.specs.get(&one.spec).is_some_and(|spec| spec.tenant == QUOTA_TENANT));
         let is_at_quota = self.has_capacity_workload()
             && has_quota(self.seed)
             && app.spec.tenant == QUOTA_TENANT
@@ -152,6 +149,12 @@ impl Simulation {
         own.any(|(attempt, one)| self.waits_for_room(one.server, attempt.0))
     }
 
+    /// Returns whether borrowing CPU on a server would take what a higher priority has booked.
+    pub(super) fn awaits_cpu_for_higher_priority(&self, server: ServerIndex, index: AppIndex) -> bool {
+        let mut others = self.servers[server].bookings.iter().filter_map(|booking| self.app_index(booking.app));
+        others.any(|other| self.traffic.apps[other].spec.priority > self.traffic.apps[index].spec.priority)
+    }
+
     /// Only memory counts, because a first replica borrows CPU.
     fn could_get_capacity(&self, server: ServerIndex, index: AppIndex) -> bool {
         let (known, app) = (&self.servers[server], &self.traffic.apps[index]);
@@ -163,8 +166,11 @@ impl Simulation {
             let other = &self.traffic.apps[program.app];
             if program.standby.is_out_of_service() {
                 // A standby replica that is to wake, saves its data or shuts down needs all of its memory.
-                let needs_all = self.waits_for_room(server, attempt.0) || program.has_stop_signal || !other.spec.mounts.volumes.is_empty();
-                let resident = known.runtime.processes.get(attempt).map_or(Bytes(0), |process| process.memory(self.now));
+                let needs_all = self.waits_for_room(server, attempt.0)
+                    || program.has_stop_signal
+                    || !other.spec.mounts.volumes.is_empty();
+                let resident =
+                    known.runtime.processes.get(attempt).map_or(Bytes(0), |process| process.memory(self.now));
                 claimed += if needs_all { other.spec.resources.memory } else { resident };
                 continue;
             }
@@ -174,21 +180,27 @@ impl Simulation {
                 obtainable += other.spec.resources.memory;
             }
         }
-        is_home && app.spec.resources.fits(&known.capacity) && claimed <= obtainable
+        is_home
+            && !self.awaits_cpu_for_higher_priority(server, index)
+            && app.spec.resources.fits(&known.capacity)
+            && claimed <= obtainable
     }
 
     /// Returns whether the first replica of an app outranks a program, when `taken` others of its app have gone.
     fn may_take(&self, claimant: AppIndex, program: &RunningProgram, taken: u32) -> bool {
         let (app, priority) = (&self.traffic.apps[program.app], self.traffic.apps[claimant].spec.priority);
-        if program.retired.is_some() || !program.was_ready || app.record.released_at.is_some() && app.record.was_changed {
+        if program.retired.is_some() || !program.was_ready || app.record.released_at.is_some() && app.record.was_changed
+        {
             return false;
         }
         if self.highest_priority_of_callers(program.app) < priority {
             return true;
         }
         let is_ready = |one: &RunningProgram| one.was_ready && one.retired.is_none() && one.failed_check_at.is_none();
-        let position = (self.traffic.programs_of(program.app).filter(|(_, one)| is_ready(one)).count() as u32).saturating_sub(taken);
-        let last_use = self.callers_of(program.app).into_iter().map(|one| self.traffic.apps[one].record.capacity.used_at).max();
+        let position = (self.traffic.programs_of(program.app).filter(|(_, one)| is_ready(one)).count() as u32)
+            .saturating_sub(taken);
+        let last_use =
+            self.callers_of(program.app).into_iter().map(|one| self.traffic.apps[one].record.capacity.used_at).max();
         // A new leader assumes that every app was in use when it began.
         let last_use = last_use.unwrap_or(0).max(self.traffic.calm_since + UNKNOWN_GRACE_MS);
         let is_unused_for = |length: u64| last_use + IN_USE_MS + length.max(app.program.start_ms) <= self.now;
@@ -203,7 +215,8 @@ impl Simulation {
     pub(crate) fn unrest(&self) -> Option<String> {
         let since = self.traffic.capacity.steady_since.unwrap_or(self.now);
         let last = self.traffic.evicted_at.max(since);
-        (self.now < last + REST_MS).then(|| format!("a replica was evicted at {last}; demand is constant since {since}"))
+        (self.now < last + REST_MS)
+            .then(|| format!("a replica was evicted at {last}; demand is constant since {since}"))
     }
 
     pub(crate) fn is_unrest_too_long(&self) -> bool {

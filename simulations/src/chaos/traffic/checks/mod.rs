@@ -88,8 +88,15 @@ impl Simulation {
             let declared = model.zip(self.servers[server].node).map(|(model, node)| model.nodes.get(&node));
             declared.is_some_and(|declared| declared.is_none_or(|node| node.state != NodeState::Active))
         };
-        (0..self.servers.len())
-            .filter(move |server| self.servers[*server].on && self.traffic.drained != Some(*server) && !is_closed(*server))
+        (0..self.servers.len()).filter(move |server| {
+            self.servers[*server].on && self.traffic.drained != Some(*server) && !is_closed(*server)
+        })
+    }
+
+    fn is_past_drain_deadline(&self, server: ServerIndex) -> bool {
+        let is_past = |state| matches!(state, NodeState::Draining { deadline } if deadline.0 <= self.now);
+        let models = self.controllers.iter().map(|controller| controller.core.model());
+        models.filter_map(|model| model.nodes.get(&self.servers[server].node?)).any(|node| is_past(node.state))
     }
 
     fn free_room(&self, server: ServerIndex) -> Resources {

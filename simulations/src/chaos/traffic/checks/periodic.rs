@@ -151,7 +151,8 @@ impl Simulation {
         };
         let is_judged = self.is_undisturbed(self.now) && !app.record.was_changed;
         let runs = is_judged && self.traffic.programs_of(index).any(|(_, running)| serves(running));
-        let cut_off = (0..self.servers.len()).find(|server| runs && self.servers[*server].on && !reaches_a_replica(*server));
+        let cut_off =
+            (0..self.servers.len()).find(|server| runs && self.servers[*server].on && !reaches_a_replica(*server));
         if runs {
             self.counts.count("fallback routes checked");
         }

@@ -1,13 +1,11 @@
 //! Checks of a request that got status 503.
 
-
 use bellows_agent_core::traffic::Unavailable;
 
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::AppIndex;
 use crate::chaos::traffic::apps::{LONG_REQUEST_MS, WorkKind};
 use crate::chaos::traffic::programs::RunningProgram;
-
 
 impl Simulation {
     pub(in crate::chaos::traffic) fn check_refused(&mut self, app: AppIndex, arrived: u64, reason: &Unavailable) {
@@ -30,7 +28,8 @@ impl Simulation {
         let is_judged = app.program.work == WorkKind::Requests && app.program.work_ms <= LONG_REQUEST_MS;
         let programs = || self.traffic.programs_of(index).map(|(_, running)| running);
         let has_waited_for_them = |one: &RunningProgram| one.started_at + one.program.start_ms <= arrived + 1_000;
-        let could_grow = (1..bounds.max as usize).contains(&programs().count()) && app.record.capacity.lacked_room_at < arrived;
+        let could_grow =
+            (1..bounds.max as usize).contains(&programs().count()) && app.record.capacity.lacked_room_at < arrived;
         let is_wrong =
             is_judged && app.concurrency_target().is_some() && could_grow && programs().all(has_waited_for_them);
         self.require_of_app(!is_wrong, 46, index, || format!("a request was refused: {reason}"));

@@ -31,7 +31,9 @@ impl Simulation {
         if self.is_standby_for_agent(server, attempt.0) {
             return self.event_log.note(self.now, "standby replica of an app starts", app as u64, server as u64);
         }
-        let is_moving = self.is_moving(app);
+        // A pool drains its servers without the operator.
+        let is_draining = self.open_servers().count() < self.servers.iter().filter(|server| server.on).count();
+        let is_moving = self.is_moving(app) || (is_draining && self.has_capacity_workload());
         let record = &mut self.traffic.apps[app].record;
         record.was_changed |= is_moving;
         record.last_start = self.now;
@@ -147,7 +149,9 @@ impl Simulation {
             self.open_servers().filter(move |server| !self.was_loaded_from_outside(*server) && !has_changed(*server));
         unloaded
             .filter(|server| self.traffic.power_losses.get(server).is_none_or(|losses| *losses <= HARMLESS_LOSSES))
-            .filter(move |server| self.has_room_for(*server, app) && self.reserved_permille(*server) <= most_permille)
+            .filter(move |server| {
+                self.has_unbooked_room_for(*server, app) && self.reserved_permille(*server) <= most_permille
+            })
     }
 
     fn was_loaded_from_outside(&self, server: ServerIndex) -> bool {

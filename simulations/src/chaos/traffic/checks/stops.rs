@@ -117,7 +117,7 @@ impl Simulation {
         let is_worker = matches!(running.program.work, WorkKind::Jobs { .. });
         let allowed = spec.drain_deadline.0 + spec.stop_grace.0;
         let is_early = self.now < since + if code == "room" { allowed.min(GRACE_FOR_ROOM_MS) } else { allowed };
-        let holds = !(is_worker && is_early);
+        let holds = !(is_worker && is_early) || self.is_past_drain_deadline(running.server);
         self.require_of_app(holds, 42, running.app, || format!("{} is killed in a job, retired at {since}", attempt.0));
     }
 }
