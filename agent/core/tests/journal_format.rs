@@ -174,7 +174,7 @@ fn standby() {
     use bellows_types::app::{StandbyMode, StandbyTerms, WarmUpRequest};
 
     let warm_up = Some(WarmUpRequest { port: 80, path: "/".to_owned(), host: "shop".to_owned() });
-    let terms = StandbyTerms { mode: StandbyMode::Frozen, warm_up, may_yield: true, keeps_data: true };
+    let terms = StandbyTerms { mode: StandbyMode::Frozen, warm_up, may_yield: true, keeps_data: true, priority: 0 };
     let stages = [
         (StoredStage::Starting, r#""starting""#),
         (StoredStage::SwappingOut { awake_memory: Bytes(9) }, r#"{"swapping_out":{"awake_memory":9}}"#),

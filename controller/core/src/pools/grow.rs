@@ -1,9 +1,10 @@
-//! Decides which servers are added: for a pool's `min`, for unplaced replicas that would fit on them, and for headroom.
+//! Decides which servers are added: for a pool's `min`, for unplaced replicas that would fit on them, for borrowed CPU,
+//! and for headroom.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::plan::rebalance::replicas_in_the_way;
+use crate::plan::rebalance::{replicas_beyond_cpu, replicas_in_the_way};
 use bellows_types::{AppId, AppSpec, Millis};
 
 use super::packing::{Bin, Packing};
@@ -14,6 +15,7 @@ use crate::model::pools::{PoolStep, ServerPhase};
 use crate::placement::measured::placed_spec;
 use crate::state::app::Unplaced;
 use crate::state::pools::{DeliveredServer, PoolStatus};
+use crate::state::replica::ReplicaSlot;
 
 /// Idle replicas of other apps have made room by then, if they can.
 const UNPLACED_FOR: Millis = Millis(2_000);
@@ -54,6 +56,7 @@ pub(super) fn plan<'a>(packing: &mut Packing<'a>, servers: &'a [Vec<ObservedServ
     let mut unplaced: Vec<_> = unplaced.filter(|(_, one)| view.now >= one.since + UNPLACED_FOR).collect();
     unplaced.sort_by_key(|(app, one)| (Reverse(view.priority(*app)), one.since));
     unplaced.into_iter().for_each(|(app, one)| growth.add_for_app(packing, &mut supplies, app, one));
+    growth.add_for_moves(packing, &mut supplies, replicas_beyond_cpu(view));
     for (at, supply) in supplies.iter_mut().enumerate() {
         let (spec, sample) = (&supply.status.spec, supply.status.recent_server(view.now));
         let would_count = sample.is_none_or(|server| spec.has_labels(&server.facts.labels));
@@ -186,11 +189,25 @@ impl Growth {
         // It runs only on the node of its volumes, so others have to leave that node.
         let Some((home, slots)) = replicas_in_the_way(view, app) else { return };
         packing.bins.iter_mut().filter(|bin| bin.node == Some(home)).for_each(|bin| bin.free = Default::default());
-        for other in slots.into_iter().filter_map(|slot| view.model.apps.get(&view.state.replicas.at(slot).app)) {
-            let note =
-                self.add_replicas(packing, supplies, (other.id, &placed_spec(&view, other.id, other.serving())), 1);
+        if let Some(note) = self.add_for_moves(packing, supplies, slots) {
             self.notes.insert(app, format!("other replicas have to leave {}: {note}", view.node_name(home)));
         }
+    }
+
+    /// Returns what the pools do for the last of these replicas.
+    fn add_for_moves<'a>(
+        &mut self,
+        packing: &mut Packing<'a>,
+        supplies: &mut [PoolSupply<'a>],
+        slots: Vec<ReplicaSlot>,
+    ) -> Option<String> {
+        let view = packing.view;
+        let mut note = None;
+        for moved in slots.into_iter().filter_map(|slot| view.model.apps.get(&view.state.replicas.at(slot).app)) {
+            let spec = placed_spec(&view, moved.id, moved.serving());
+            note = Some(self.add_replicas(packing, supplies, (moved.id, &spec), 1));
+        }
+        note
     }
 
     /// Returns what the pools do for these replicas.

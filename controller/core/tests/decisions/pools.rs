@@ -108,6 +108,21 @@ impl PoolCluster {
 }
 
 #[test]
+fn borrowed_cpu_gets_one_server_and_a_replica_moves_there() {
+    let mut own = PoolCluster::new(pool(), app("fixed", 2));
+    own.run(8);
+    let web = crate::room::declare(&mut own.cluster, "web", |_| {});
+    own.cluster.hold(NodeId(1), web, 1, 1);
+    own.run(15);
+    assert_eq!((own.running(), own.created.len()), (1, 1));
+
+    let server = own.join(&own.created[0].clone());
+    own.run(60);
+    assert_eq!([NodeId(1), server].map(|node| own.cluster.agents[&node].replicas.len()), [2, 1]);
+    assert_eq!((own.running(), own.created.len(), own.deleted.len()), (1, 1, 0));
+}
+
+#[test]
 fn kept_room_is_no_reason_to_drain_a_server() {
     let mut own = PoolCluster::new(pool(), app("web", 0));
     own.run(1);

@@ -61,7 +61,7 @@ pub(super) fn note_round(ctx: &mut LeaderContext<'_>, moves: &[PlannedMove], unh
     for planned in moves {
         let from = ctx.state.replicas.at(planned.slot).node;
         match planned.cause {
-            MoveCause::Volume(_) | MoveCause::Spread => {}
+            MoveCause::Volume(_) | MoveCause::BorrowedCpu | MoveCause::Spread => {}
             MoveCause::Underused => ctx.state.balance.entry(planned.to).or_default().fills_until = now + FILLS_FOR,
             // The next moves wait until the effect of these is measured.
             MoveCause::Overloaded => drop(

@@ -1,12 +1,12 @@
 //! Moves replicas to repair a `spread`, to relieve nodes that stay overloaded, and to use nodes that are nearly empty.
 //!
 //! A move starts the replacement on a chosen node, and makes the old replica outdated. The app's plan then retires it when the
-//! replacement is ready. `projection` checks and adds up the moves of one round; `volumes`, `spread` and `load` find them.
+//! replacement is ready. `projection` checks and adds up the moves of one round; `shortages`, `spread` and `load` find them.
 
 mod load;
 mod projection;
+mod shortages;
 mod spread;
-mod volumes;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use bellows_types::{AppId, Millis, Reason, ReplicaId};
 
 use self::projection::{MoveCause, Projection, is_in_service};
 pub use self::projection::{PlannedMove, RebalanceScope};
-pub use self::volumes::replicas_in_the_way;
+pub use self::shortages::{replicas_beyond_cpu, replicas_in_the_way};
 use super::start::start_on;
 use super::workers::is_only_moved;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
@@ -67,9 +67,10 @@ pub fn all_moves(view: ClusterView<'_>) -> Vec<PlannedMove> {
 /// An uneven spread risks an outage, and an overloaded node slows requests down. So these come before an even use of the nodes.
 fn project(view: ClusterView<'_>, scope: RebalanceScope) -> Projection<'_> {
     let mut projection = Projection::new(view, scope);
-    volumes::make_room(&mut projection);
+    shortages::make_room(&mut projection);
     spread::repair(&mut projection);
     load::relieve_overloaded(&mut projection);
+    shortages::return_borrowed_cpu(&mut projection);
     load::fill_underused(&mut projection);
     projection
 }

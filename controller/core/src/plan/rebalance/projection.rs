@@ -36,6 +36,7 @@ pub enum RebalanceScope {
 pub enum MoveCause {
     /// Makes room for this app on the node of its volumes.
     Volume(AppId),
+    BorrowedCpu,
     Spread,
     Overloaded,
     Underused,
@@ -141,6 +142,15 @@ impl<'a> Projection<'a> {
 
     pub fn has_no_checks_left(&self) -> bool {
         self.checks >= MAX_CHECKS_PER_ROUND
+    }
+
+    /// Counts a look at all nodes, and returns whether the round had checks left for it.
+    pub fn count_search(&mut self) -> bool {
+        let is_allowed = !self.has_no_checks_left();
+        if is_allowed {
+            self.checks += u32::try_from(self.nodes.len()).unwrap_or(MAX_CHECKS_PER_ROUND);
+        }
+        is_allowed
     }
 
     pub fn replica(&self, slot: ReplicaSlot) -> &'a Replica {
