@@ -13,7 +13,7 @@ pub(super) struct Proposals {
 
 /// The proposals that a committed command concerns.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Claim {
+pub(super) struct CommitOutcome {
     /// The proposal that was committed.
     pub(super) own: Option<Token>,
     /// A proposal with the same index whose entry was replaced.
@@ -26,11 +26,11 @@ impl Proposals {
     }
 
     /// Finds and removes the proposals with the index of a committed command.
-    pub(super) fn claim(&mut self, committed: &Committed) -> Claim {
+    pub(super) fn claim(&mut self, committed: &Committed) -> CommitOutcome {
         match self.waiting.remove(&committed.index) {
-            Some((term, token)) if term == committed.term => Claim { own: Some(token), lost: None },
-            Some((_, token)) => Claim { own: None, lost: Some(token) },
-            None => Claim { own: None, lost: None },
+            Some((term, token)) if term == committed.term => CommitOutcome { own: Some(token), lost: None },
+            Some((_, token)) => CommitOutcome { own: None, lost: Some(token) },
+            None => CommitOutcome { own: None, lost: None },
         }
     }
 
@@ -58,9 +58,9 @@ mod tests {
         for (index, token) in [(5, 50), (6, 60), (7, 70)] {
             proposals.insert(Proposed { index, term: 2 }, Token(token));
         }
-        assert_eq!(proposals.claim(&committed(5, 2)), Claim { own: Some(Token(50)), lost: None });
-        assert_eq!(proposals.claim(&committed(5, 2)), Claim { own: None, lost: None });
-        assert_eq!(proposals.claim(&committed(6, 3)), Claim { own: None, lost: Some(Token(60)) });
+        assert_eq!(proposals.claim(&committed(5, 2)), CommitOutcome { own: Some(Token(50)), lost: None });
+        assert_eq!(proposals.claim(&committed(5, 2)), CommitOutcome { own: None, lost: None });
+        assert_eq!(proposals.claim(&committed(6, 3)), CommitOutcome { own: None, lost: Some(Token(60)) });
         assert_eq!(proposals.take_all(), vec![Token(70)]);
         assert_eq!(proposals.len(), 0);
     }

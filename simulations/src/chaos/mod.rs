@@ -150,7 +150,7 @@ pub enum InjectedBug {
     HideEvictedExit,
     /// Agents report the busy mark for every replica.
     ClaimBusyMarks,
-    /// Ingresses report no demand for ten seconds in every forty.
+    /// Ingresses report no demand for five seconds in every twenty.
     InterruptDemand,
 }
 

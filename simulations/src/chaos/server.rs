@@ -435,7 +435,7 @@ impl Simulation {
                 let mut report =
                     core::input::TrafficReport { apps: apps.into_iter().map(app_traffic).collect(), replicas };
                 if self.options.injected_bug == InjectedBug::InterruptDemand {
-                    self.interrupt_demand(&mut report);
+                    self.interrupt_demand(index, &mut report);
                 }
                 self.send_in_session(index, (fence, session), ToController::Traffic(report));
             }

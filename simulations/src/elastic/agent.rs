@@ -20,7 +20,7 @@ const JOB_STEP: Millis = Millis(60_000);
 /// Longer than any job.
 pub(super) const TIME_FOR_JOB: Millis = Millis(300_000);
 
-pub(super) struct SimulatedProcess {
+pub(super) struct ElasticProcess {
     pub app: AppId,
     /// In flight during the next second.
     pub requests: u32,
@@ -40,7 +40,7 @@ pub(super) struct SimulatedNode {
     pub facts: NodeFacts,
     /// Heartbeats in a row that have said so.
     pub full_disk_reports: u32,
-    pub processes: BTreeMap<ReplicaId, SimulatedProcess>,
+    pub processes: BTreeMap<ReplicaId, ElasticProcess>,
     /// Workers that were killed in a job.
     pub interrupted: BTreeSet<ReplicaId>,
     /// How long each of the next servers takes to stop. Further ones end at once.
@@ -146,7 +146,7 @@ impl SimulatedNode {
                 self.inbox.push_back(agent::Input::Checked { replica, attempt, probe, outcome: CheckOutcome::Passed });
             }
             agent::Effect::Sample { replica, attempt } => {
-                let counters = self.processes.get(&replica).map(SimulatedProcess::counters);
+                let counters = self.processes.get(&replica).map(ElasticProcess::counters);
                 self.inbox
                     .push_back(agent::Input::Sampled { samples: vec![ReplicaSample { replica, attempt, counters }] });
             }
@@ -164,7 +164,7 @@ impl SimulatedNode {
     }
 
     fn launch(&mut self, replica: ReplicaId, attempt: u32, digest: SpecDigest) {
-        let process = SimulatedProcess {
+        let process = ElasticProcess {
             app: self.core.app_of(replica).unwrap_or_default(),
             requests: 0,
             cpu: CpuMilli(0),
@@ -197,7 +197,7 @@ impl SimulatedNode {
     }
 
     fn exit(&mut self, replica: ReplicaId, exit: ExitStatus) {
-        if let Some(SimulatedProcess { attempt, .. }) = self.processes.remove(&replica) {
+        if let Some(ElasticProcess { attempt, .. }) = self.processes.remove(&replica) {
             self.inbox.push_back(agent::Input::Exited { replica, attempt, exit });
         }
     }
@@ -213,7 +213,7 @@ impl SimulatedNode {
 
     /// Lets one second pass, and sends a heartbeat.
     pub fn advance(&mut self, now: Timestamp) -> Vec<Input> {
-        let is_done = |process: &SimulatedProcess| process.exits_at.is_some_and(|at| at <= now);
+        let is_done = |process: &ElasticProcess| process.exits_at.is_some_and(|at| at <= now);
         let done: Vec<ReplicaId> = self.processes.iter().filter(|(_, one)| is_done(one)).map(|(id, _)| *id).collect();
         done.into_iter().for_each(|replica| self.exit(replica, ExitStatus::Code(0)));
 
@@ -258,7 +258,7 @@ impl SimulatedNode {
     }
 }
 
-impl SimulatedProcess {
+impl ElasticProcess {
     fn counters(&self) -> UsageCounters {
         UsageCounters { cpu_us: self.cpu_us, processes: 1, ..UsageCounters::default() }
     }

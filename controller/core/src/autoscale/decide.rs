@@ -46,7 +46,7 @@ impl ScalingState {
     }
 
     fn note_required(&mut self, now: Timestamp, bounds: &Autoscaling, required: u32) {
-        let DemandReading { unreadable, incomplete, overloaded, filled, start_time, .. } = self.reading;
+        let DemandReading { unreadable, incomplete, overloaded, filled, ready, start_time, .. } = self.reading;
         if bounds.auto_idle_grace {
             let steady = self.reading.required(bounds.spare).saturating_sub(self.reading.demand.replicas_for_backlog);
             let steady = steady.clamp(bounds.min, bounds.max);
@@ -64,9 +64,11 @@ impl ScalingState {
         }
         // What cannot be read may be busy: its absence from the sums must not look like idleness.
         let is_unknown = unreadable > 0 || incomplete || !self.reading.missing_metrics.is_empty();
-        let kept = if is_unknown || overloaded { self.wanted } else { filled.min(self.wanted) };
+        let busy = if overloaded { self.wanted } else { filled.min(self.wanted) };
+        let kept = if is_unknown { self.wanted } else { busy };
         self.history.note(now, required.max(kept), history_length(bounds));
-        self.measured.note(now, required, RESTS_FOR);
+        // Replicas that requests keep busy are not surplus, whatever the estimate says.
+        self.measured.note(now, required.max(busy.min(ready)), RESTS_FOR);
         self.inherited.take_if(|(_, since)| !bounds.auto_idle_grace || now >= *since + idle_grace::LONGEST);
     }
 

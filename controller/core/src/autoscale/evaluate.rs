@@ -218,6 +218,7 @@ fn read_demand(
         incomplete: !view.state.awaiting_counts.is_empty(),
         overloaded: status.requests.held > 0 || counts.overloaded > 0,
         filled: filled_replicas(bounds, status),
+        ready: counts.ready(),
         start_time: if returns_from_standby { Millis(0) } else { time_to_first_answer(view.now, status) },
         is_required_by_callers: status.callers.requires_replica
             && bounds.policies.iter().any(ScalingPolicy::counts_requests),

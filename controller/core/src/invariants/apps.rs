@@ -259,7 +259,9 @@ impl<'a> Checker<'a> {
         if total >= wanted as usize {
             return;
         }
+        let stops_first = self.view.model.apps.get(&id).is_some_and(|app| app.stops_first());
         let explained = status.unplaced.is_some()
+            || (stops_first && status.counts.stopping > 0)
             || now < self.view.state.replacement_limiter.active_until
             || status.assumed > 0
             || self.view.starts_postponed_until(id).is_some()

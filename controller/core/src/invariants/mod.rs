@@ -29,7 +29,10 @@ pub const INVARIANTS: [(u32, &str); 23] = [
     (9, "orders exist only in live sessions, and their sequences were sent"),
     (10, "a replica placed by this leader respects constraints, `max_per_node` and a refusing spread"),
     (11, "no more replicas than wanted take requests"),
-    (12, "missing replicas have a cause: no room, back-off, limited replacement, silent nodes, or a rollout"),
+    (
+        12,
+        "missing replicas have a cause: no room, back-off, limited replacement, silent nodes, a rollout, or a single writer that stops",
+    ),
     (13, "an elastic app's count is within its bounds"),
     (14, "names and ids of the declared state agree"),
     (15, "an app's requests are the sums over its ingresses and replicas"),

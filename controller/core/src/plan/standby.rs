@@ -237,10 +237,14 @@ pub fn may_keep(view: &ClusterView<'_>, replica: &Replica) -> bool {
 /// A replica that has served takes the place of one that has not.
 fn has_place(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let Some(counts) = view.state.apps.get(&replica.app).map(|status| status.counts) else { return false };
+    // An app that misses an evicted replica would wake it again before its capacity is free.
+    if replica.is_retiring_for_room() && (replica.is_standby() || counts.current < view.wanted(replica.app)) {
+        return false;
+    }
     // Until it is parked, it counts against `policy.max` twice.
     let target = target_without(view, replica.app, replica.counts().current);
     if replica.is_standby() {
-        return counts.standby < target && !replica.is_retiring_for_room();
+        return counts.standby < target;
     }
     let is_worse = |(_, other): (ReplicaSlot, &Replica)| other.is_standby() && !rank(other).has_served.0;
     let unserved = || u32::try_from(reachable(view, replica.app).filter(|other| is_worse(*other)).count()).unwrap_or(0);

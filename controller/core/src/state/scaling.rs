@@ -68,6 +68,8 @@ pub struct DemandReading {
     pub overloaded: bool,
     /// Replicas that the lasting requests fill at the concurrency target. The wanted count does not fall below that.
     pub filled: u32,
+    /// Ready replicas of all revisions.
+    pub ready: u32,
     /// Until a new replica gives its first answer. Zero while that is not measured.
     pub start_time: Millis,
     /// See `CallerNeeds::requires_replica`.

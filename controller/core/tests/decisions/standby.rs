@@ -311,6 +311,19 @@ fn a_start_ends_standby_replicas_beside_a_busy_one() {
 }
 
 #[test]
+fn an_evicted_replica_that_its_app_still_requires_is_stopped_and_not_kept_in_standby() {
+    let (mut cluster, web) = cluster_with(3, |_| {});
+    cluster.hold(NODE, web, 5, 5);
+    cluster.run(Millis(5_000));
+    assert_eq!(counts(&cluster, web), (3, 0));
+    cluster.events.clear();
+    cluster.request(apply(spec("other", |bounds| bounds.standby.replicas = 0)));
+    let other = cluster.app("other");
+    assert!(crate::room::is_served(&mut cluster, other));
+    assert!(cluster.events.iter().all(|event| event.reason.code != "standby"));
+}
+
+#[test]
 fn the_agent_measures_a_replica_that_has_started_cold_once_it_uses_more_than_it_reserves() {
     let (mut cluster, web) = cluster_with(20, |bounds| (bounds.min, bounds.max, bounds.standby.replicas) = (2, 2, 1));
     let ids = cluster.running(web);

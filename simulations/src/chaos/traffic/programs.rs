@@ -46,6 +46,10 @@ pub(super) struct RunningProgram {
     pub(super) retired: Option<(u64, String)>,
     /// A higher priority or a `min` has booked its capacity, so its work may be cut.
     pub(super) is_preempted: bool,
+    /// The highest priority among the apps that have booked its capacity, and that app. Others get only what is left.
+    pub(super) evicted_for: Option<(i32, AppIndex)>,
+    /// It got an order after the deadline of its node's drain. Cancelling the drain does not undo that.
+    pub(super) is_past_drain_deadline: bool,
     /// When the leader last ordered it into standby.
     pub(super) standby_ordered_at: Option<u64>,
     pub(super) has_stop_signal: bool,
@@ -135,6 +139,8 @@ impl Simulation {
             busy_at: now,
             retired: None,
             is_preempted: false,
+            evicted_for: None,
+            is_past_drain_deadline: false,
             standby_ordered_at: None,
             has_stop_signal: false,
             has_answered: false,

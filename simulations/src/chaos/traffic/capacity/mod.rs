@@ -20,6 +20,7 @@ pub(crate) use pool::{POOL_SERVERS, draw_pools};
 
 use super::requests::RequestSender;
 use super::{AppIndex, TrafficEvent};
+use crate::chaos::event::ServerIndex;
 use crate::chaos::network::StreamIndex;
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::apps::WorkKind;
@@ -44,7 +45,7 @@ pub(crate) struct CapacityWorkload {
 impl Simulation {
     /// Lets some of the apps have a fixed number of clients, each of which always has one request open.
     ///
-    /// A policy's estimate wavers even under such a load. So each app gets a small `max`, and no clients or more than
+    /// A policy's estimate wavers even under such a load. So each app gets a new `max`, and no clients or more than
     /// that many replicas can serve.
     pub(super) fn begin_steady_demand(&mut self) {
         if !self.clients.open.is_empty() {
@@ -55,7 +56,7 @@ impl Simulation {
         // A caller has a higher index than its callee, which gets a client of its own for the time between two calls.
         let mut called = Vec::new();
         for index in (0..self.traffic.apps.len()).rev() {
-            let drawn: u32 = self.traffic.random.pick(&[0, 0, 1, 1, 2, 4]).unwrap_or_default();
+            let drawn: u32 = self.traffic.random.pick(&[0, 1, 1, 2, 4, 8]).unwrap_or_default();
             let replicas = drawn.max(called.contains(&index).into());
             let app = &mut self.traffic.apps[index];
             if let (WorkKind::Calls(callee), 1..) = (app.program.work, replicas) {
@@ -80,13 +81,18 @@ impl Simulation {
         }
     }
 
-    /// The injected bug: for a quarter of the time, the leader does not hear of requests that replicas work on.
-    pub(crate) fn interrupt_demand(&self, report: &mut TrafficReport) {
-        if self.traffic.capacity.steady_since.is_some() && self.now % 20_000 < 5_000 {
-            report.replicas.iter_mut().for_each(|(_, requests)| *requests = 0);
-            for app in report.apps.iter_mut().filter(|app| app.held == 0) {
-                *app = AppTraffic { app: app.app, forwarded: Some(0), ..AppTraffic::default() };
+    /// The injected bug: the leader misses the requests of each app for a quarter of the time, one app after the other.
+    pub(crate) fn interrupt_demand(&self, server: ServerIndex, report: &mut TrafficReport) {
+        let is_hidden =
+            |app: AppId| self.traffic.capacity.steady_since.is_some() && self.now / 5_000 % 4 == u64::from(app.0) % 4;
+        let processes = &self.servers[server].runtime.processes;
+        for (replica, requests) in &mut report.replicas {
+            if processes.iter().any(|((id, _), process)| id == replica && is_hidden(process.app)) {
+                *requests = 0;
             }
+        }
+        for app in report.apps.iter_mut().filter(|app| is_hidden(app.app)) {
+            *app = AppTraffic { app: app.app, forwarded: Some(0), ..AppTraffic::default() };
         }
     }
 

@@ -8,6 +8,7 @@ use bellows_types::capacity::AppBooking;
 use bellows_types::reason::ROOM;
 use bellows_types::{AppId, Bytes, NodeId, ReplicaId};
 
+use super::capacity::RESTING_MS;
 use crate::chaos::event::{ControllerIndex, ServerIndex};
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::AppIndex;
@@ -78,7 +79,7 @@ impl Simulation {
         };
         let victims: Vec<ReplicaId> =
             self.traffic.programs.iter().filter(|(_, one)| is_victim(one)).map(|(attempt, _)| attempt.0).collect();
-        victims.into_iter().for_each(|victim| self.note_right_to_cut(app, victim));
+        victims.into_iter().for_each(|victim| self.note_claimant(app, victim));
     }
 
     pub(crate) fn note_borrower_without_leader(&mut self, server: ServerIndex, replica: ReplicaId) {
@@ -90,21 +91,27 @@ impl Simulation {
 
     /// Call it with each list that the leader sends. It names the victims of this step.
     pub(crate) fn check_victims(&mut self, bookings: &[AppBooking]) {
-        for (booking, source) in bookings.iter().flat_map(|one| one.sources.iter().map(move |source| (one, *source))) {
-            self.note_right_to_cut(booking.app, source);
+        for booking in bookings {
+            booking.sources.iter().for_each(|source| self.note_claimant(booking.app, *source));
+        }
+        let sources: BTreeSet<ReplicaId> = bookings.iter().flat_map(|one| one.sources.iter().copied()).collect();
+        for source in sources {
             let victim = self.traffic.programs.range((source, 0)..=(source, u32::MAX)).next().map(|(_, one)| one);
             let is_new = |one: &&RunningProgram| one.retired == Some((self.now, ROOM.to_owned()));
             let victim = victim.filter(is_new).filter(|one| one.was_ready && !one.standby.is_out_of_service());
-            if let Some((victim, claimant)) = victim.map(|one| one.app).zip(self.app_index(booking.app)) {
+            if let Some(&RunningProgram { app, evicted_for: Some((_, claimant)), .. }) = victim {
                 self.counts.count("ready replicas evicted");
-                self.check_victim_kept_its_rights(victim, claimant);
+                self.check_victim_kept_its_rights(app, claimant);
             }
         }
     }
 
-    fn note_right_to_cut(&mut self, claimant: AppId, source: ReplicaId) {
-        let Some(claimant) = self.app_index(claimant).map(|index| &self.traffic.apps[index]) else { return };
+    fn note_claimant(&mut self, app: AppId, source: ReplicaId) {
+        let Some(index) = self.app_index(app) else { return };
+        let priority = self.highest_priority_of_callers(index);
+        let claimant = &self.traffic.apps[index];
         for (_, victim) in self.traffic.programs.range_mut((source, 0)..=(source, u32::MAX)) {
+            victim.evicted_for = victim.evicted_for.max(Some((priority, index)));
             victim.is_preempted |=
                 claimant.spec.priority > self.traffic.apps[victim.app].spec.priority || claimant.min() > 0;
         }
@@ -126,7 +133,9 @@ impl Simulation {
         let is_in_use = has_lasted(app.record.capacity.requested_since);
         // Its requests are held, so its policy requires all of its replicas.
         let is_short = has_lasted(app.record.capacity.held_since) && app.concurrency_target().is_some();
-        let holds = left >= app.min().max(is_in_use.into()) && !(is_short && own > other);
+        let is_recent = |at: &u64| has_lasted(Some(*at)) && self.now < at + RESTING_MS && self.is_calm_since(*at);
+        let was_resting = left == 0 && app.record.arrivals.iter().any(is_recent);
+        let holds = left >= app.min().max(is_in_use.into()) && (own == other || !(is_short || was_resting));
         let name = self.traffic.apps[claimant].spec.name.clone();
         self.require_of_app(holds, 65, index, || {
             format!("with priority {own} it is left with {left} replicas by {name} ({other})")

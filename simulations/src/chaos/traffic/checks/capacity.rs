@@ -17,7 +17,7 @@ use crate::chaos::traffic::programs::RunningProgram;
 const BOOKED_WITHIN_MS: u64 = 5_000;
 /// An app is in use for at least a second after its last request, and a rate of requests is measured over two.
 const IN_USE_MS: u64 = 4_000;
-const RESTING_MS: u64 = 30_000;
+pub(super) const RESTING_MS: u64 = 30_000;
 const LONGEST_DELAY_MS: u64 = 2_100;
 /// The longest back-off of the simulated leader.
 const BACK_OFF_MS: u64 = 8_000;
@@ -113,22 +113,26 @@ impl Simulation {
     /// Returns whether requests are held for an app that has no process in service, and may start one.
     pub(super) fn waits_for_first_replica(&self, index: AppIndex) -> bool {
         let (app, id) = (&self.traffic.apps[index], self.app_id(index));
-        let processes = || self.servers.iter().flat_map(|server| server.runtime.processes.values());
+        let processes = self.servers.iter().flat_map(|server| server.runtime.processes.values());
         let is_in_service = |one: &RunningProgram| !one.standby.is_out_of_service() || one.has_stop_signal;
-        let is_launching = processes().filter(|process| Some(process.app) == id).count()
+        let is_launching = processes.filter(|process| Some(process.app) == id).count()
             > self.traffic.programs.values().filter(|one| one.app == index).count();
-        // A quota caps the counts before any rank.
-        let of_tenant =
-            processes().filter(|one| self.specs.get(&one.spec).is_some_and(|spec| spec.tenant == QUOTA_TENANT));
-        let is_at_quota = self.has_capacity_workload()
-            && has_quota(self.seed)
-            && app.spec.tenant == QUOTA_TENANT
-            && quota().replicas.is_some_and(|most| of_tenant.count() as u64 >= most);
         app.record.capacity.held_since.is_some()
             && !self.traffic.programs.values().any(|one| one.app == index && is_in_service(one))
             && !is_launching
-            && !is_at_quota
+            && !self.is_at_quota(index)
             && self.is_calm_since(self.now)
+    }
+
+    /// A quota caps the counts before any rank.
+    pub(super) fn is_at_quota(&self, index: AppIndex) -> bool {
+        let processes = self.servers.iter().flat_map(|server| server.runtime.processes.values());
+        let of_tenant =
+            processes.filter(|one| self.specs.get(&one.spec).is_some_and(|spec| spec.tenant == QUOTA_TENANT));
+        self.has_capacity_workload()
+            && has_quota(self.seed)
+            && self.traffic.apps[index].spec.tenant == QUOTA_TENANT
+            && quota().replicas.is_some_and(|most| of_tenant.count() as u64 >= most)
     }
 
     pub(super) fn check_first_replica(&mut self, index: AppIndex) {

@@ -81,7 +81,11 @@ impl Simulation {
         // A further replica cannot take requests that are queued inside another one.
         let idle_at = if serving().all(RunningProgram::is_busy) { app.record.had_idle_replica_at } else { self.now };
         let is_stuck = since.map(|since| since.max(app.record.last_start).max(idle_at)).is_some_and(|since| {
-            since + patience <= self.now && self.is_undisturbed(since) && count < max && !self.is_cluster_full(index)
+            since + patience <= self.now
+                && self.is_undisturbed(since)
+                && count < max
+                && !self.is_at_quota(index)
+                && !self.is_cluster_full(index)
         });
         let record = &mut self.traffic.apps[index].record;
         record.overloaded_since = since;

@@ -32,6 +32,8 @@ impl Simulation {
     }
 
     pub(crate) fn check_woken_program(&mut self, attempt: Attempt, before: ProcessStandby) {
+        // Its revision may have passed its trial since the last observation.
+        self.note_outdated_programs();
         let Some(running) = self.traffic.programs.get(&attempt) else { return };
         let since = running.outdated_since.map(|since| since.max(before.asleep_since.unwrap_or(0)));
         let is_late = since.is_some_and(|since| since + RELEASE_MS <= self.now && self.is_undisturbed(since));

@@ -23,8 +23,11 @@ const REPLACED: [&str; 2] = ["outdated", "drained"];
 
 impl Simulation {
     pub(crate) fn check_retirement(&mut self, order: &Order) {
-        let mut attempts = self.traffic.programs.range_mut((order.replica, 0)..=(order.replica, u32::MAX));
-        let Some((_, running)) = attempts.next() else { return };
+        let attempts = (order.replica, 0)..=(order.replica, u32::MAX);
+        let is_past =
+            self.traffic.programs.range(attempts.clone()).any(|(_, one)| self.is_past_drain_deadline(one.server));
+        let Some((_, running)) = self.traffic.programs.range_mut(attempts).next() else { return };
+        running.is_past_drain_deadline |= is_past;
         match order.action {
             OrderAction::Start { .. } => {}
             OrderAction::Unpark | OrderAction::Wake(_) => running.retired = None,
@@ -35,6 +38,7 @@ impl Simulation {
             _ if running.retired.is_some() => {}
             _ => {
                 running.retired = Some((self.now, order.reason.code.clone()));
+                running.evicted_for = None;
                 if order.reason.code == "room" {
                     self.traffic.evicted_at = self.now;
                 }
@@ -117,7 +121,7 @@ impl Simulation {
         let is_worker = matches!(running.program.work, WorkKind::Jobs { .. });
         let allowed = spec.drain_deadline.0 + spec.stop_grace.0;
         let is_early = self.now < since + if code == "room" { allowed.min(GRACE_FOR_ROOM_MS) } else { allowed };
-        let holds = !(is_worker && is_early) || self.is_past_drain_deadline(running.server);
+        let holds = !(is_worker && is_early) || running.is_past_drain_deadline;
         self.require_of_app(holds, 42, running.app, || format!("{} is killed in a job, retired at {since}", attempt.0));
     }
 }
