@@ -288,10 +288,12 @@ impl Simulation {
             .require(!older, 5, || format!("{app} was answered with generation {generation}, lower than before"));
     }
 
-    /// A repeated removal may find no node with this name. All other requests are valid.
+    /// A repeated removal may find no node with this name, and a pool may have given up a server that joins. All
+    /// other requests are valid.
     pub(crate) fn check_refusal(&mut self, request: usize, refusal: &Refusal) {
         let repeated = matches!(refusal, Refusal::UnknownNode { .. });
-        self.invariants.require(repeated, 20, || format!("request {request} was rejected: {refusal}"));
+        let is_too_late = matches!(refusal, Refusal::Conflict(text) if text.starts_with("its pool is deleting"));
+        self.invariants.require(repeated || is_too_late, 20, || format!("request {request} was rejected: {refusal}"));
     }
 
     pub(crate) fn check_orders(

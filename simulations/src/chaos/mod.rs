@@ -150,7 +150,7 @@ pub enum InjectedBug {
     HideEvictedExit,
     /// Agents report the busy mark for every replica.
     ClaimBusyMarks,
-    /// Ingresses report no demand for five seconds in every twenty.
+    /// Agents read an empty queue for 35 seconds in every 60.
     InterruptDemand,
 }
 

@@ -432,11 +432,7 @@ impl Simulation {
                 self.send_in_session(index, (fence, session), ToController::Subscribe { apps, dropped });
             }
             agent::Effect::Traffic { fence, session, apps, replicas } => {
-                let mut report =
-                    core::input::TrafficReport { apps: apps.into_iter().map(app_traffic).collect(), replicas };
-                if self.options.injected_bug == InjectedBug::InterruptDemand {
-                    self.interrupt_demand(index, &mut report);
-                }
+                let report = core::input::TrafficReport { apps: apps.into_iter().map(app_traffic).collect(), replicas };
                 self.send_in_session(index, (fence, session), ToController::Traffic(report));
             }
             agent::Effect::PublishEndpoint(endpoint) if self.has_traffic() => self.publish_endpoint(index, endpoint),

@@ -39,7 +39,7 @@ fn each_property_finds_its_injected_bug() {
         (InjectedBug::HidePriorities, 2, 65),
         (InjectedBug::HideEvictedExit, 2, 66),
         (InjectedBug::ClaimBusyMarks, 3, 30),
-        (InjectedBug::InterruptDemand, 0, 67),
+        (InjectedBug::InterruptDemand, 6, 67),
     ];
     for (bug, first, invariant) in bugs {
         let finds = |seed| run(seed..seed + 1, bug).failures.iter().any(|failure| failure.invariant == invariant);

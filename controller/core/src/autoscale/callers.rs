@@ -1,10 +1,10 @@
 //! Passes the needs of apps on to the apps that they call. Otherwise a caller's growth takes the capacity of its callee,
 //! and then waits for that callee.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use bellows_types::AppId;
 use bellows_types::capacity::RESTS_FOR;
+use bellows_types::{AppId, Timestamp};
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::App;
@@ -21,38 +21,44 @@ pub fn note_call(ctx: &mut LeaderContext<'_>, caller: AppId, callee: AppId) {
     }
 }
 
-/// Computes what each app's callers need from it. Call it once in a tick.
+/// Computes anew what each app's callers need from it. Call it once in a tick.
 pub fn update(ctx: &mut LeaderContext<'_>) {
-    forget_unusual_calls(ctx);
+    age_calls(ctx);
+    ctx.state.apps.values_mut().for_each(|status| status.callers = CallerNeeds::default());
+    ctx.model.apps.keys().for_each(|caller| pass_on(ctx, *caller));
+}
+
+/// Adds the needs of one app to those of its callees. Call it before the app grows.
+pub fn pass_on(ctx: &mut LeaderContext<'_>, caller: AppId) {
     let view = ctx.view();
-    let mut needs: BTreeMap<AppId, CallerNeeds> = BTreeMap::new();
-    for (declared, status) in view.model.apps.values().filter_map(|one| Some((one, view.state.apps.get(&one.id)?))) {
-        let has_callees = !status.callees.is_empty() || !declared.current.spec.release.depends_on.is_empty();
-        if !has_callees || !has_demand(&view, declared, status) {
-            continue;
-        }
-        let requires_replica = requires_callees(&view, declared, status);
-        for callee in chain_below(&view, declared.id) {
-            let need = needs.entry(callee).or_default();
-            need.in_use.insert(declared.id);
-            need.priority = need.priority.max(Some(declared.current.spec.priority));
-            need.requires_replica |= requires_replica;
-        }
+    let (Some(declared), Some(status)) = (view.model.apps.get(&caller), view.state.apps.get(&caller)) else { return };
+    if callees(&view, declared).next().is_none() {
+        return;
     }
-    for (app, status) in &mut ctx.state.apps {
-        status.callers = needs.remove(app).unwrap_or_default();
+    let priority = Some(declared.current.spec.priority);
+    let is_in_use = has_demand(&view, declared, status);
+    let required = match is_in_use && requires_callees(&view, declared, status) {
+        true => chain_below(&view, caller, CallKind::Usual),
+        false => BTreeSet::new(),
+    };
+    for callee in chain_below(&view, caller, CallKind::Known) {
+        let Some(AppStatus { callers: needs, .. }) = ctx.state.apps.get_mut(&callee) else { continue };
+        needs.priority = needs.priority.max(priority);
+        needs.in_use.extend(is_in_use.then_some(caller));
+        if required.contains(&callee) && !std::mem::replace(&mut needs.requires_replica, true) {
+            ctx.state.to_scale.insert(callee);
+        }
     }
 }
 
-/// A call is not usual if its app has been in use for a while without repeating it.
-fn forget_unusual_calls(ctx: &mut LeaderContext<'_>) {
-    let now = ctx.now;
+/// Only the time in which an app has demand makes its calls older.
+fn age_calls(ctx: &mut LeaderContext<'_>) {
     for status in ctx.state.apps.values_mut().filter(|status| !status.callees.is_empty()) {
         let is_unused = status.scaling.as_ref().is_some_and(|scaling| scaling.reading.required(0) == 0);
         for called_at in status.callees.values_mut().filter(|_| is_unused) {
-            *called_at = (*called_at + ctx.limits.tick).min(now);
+            *called_at = (*called_at + ctx.limits.tick).min(ctx.now);
         }
-        status.callees.retain(|_, called_at| now < *called_at + RESTS_FOR);
+        status.callees.retain(|callee, _| ctx.model.apps.contains_key(callee));
     }
 }
 
@@ -68,15 +74,32 @@ fn requires_callees(view: &ClusterView<'_>, declared: &App, status: &AppStatus) 
     grows || (status.counts.staying() == 0 && status.unplaced.is_some() && status.requests.held > 0)
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum CallKind {
+    /// The app has made the call at some time. Its connection may still be open.
+    Known,
+    /// The app declares the call, or has repeated it lately.
+    Usual,
+}
+
+fn callees<'a>(view: &ClusterView<'a>, declared: &'a App) -> impl Iterator<Item = (AppId, CallKind)> + use<'a> {
+    let now = view.now;
+    let kind = move |called_at: Timestamp| if now < called_at + RESTS_FOR { CallKind::Usual } else { CallKind::Known };
+    let called = view.state.apps.get(&declared.id).into_iter().flat_map(|status| &status.callees);
+    let named = dependencies(view, declared).filter_map(|(_, other)| Some((other?.id, CallKind::Usual)));
+    named.chain(called.map(move |(callee, called_at)| (*callee, kind(*called_at))))
+}
+
 /// Returns the apps that an app calls, directly or through others.
-fn chain_below(view: &ClusterView<'_>, first: AppId) -> BTreeSet<AppId> {
+fn chain_below(view: &ClusterView<'_>, first: AppId, least: CallKind) -> BTreeSet<AppId> {
     let mut found = BTreeSet::new();
     let mut unvisited = vec![first];
     while let Some(app) = unvisited.pop() {
-        let declared = view.model.apps.get(&app).into_iter().flat_map(|declared| dependencies(view, declared));
-        let called = view.state.apps.get(&app).into_iter().flat_map(|status| status.callees.keys().copied());
-        let callees = declared.filter_map(|(_, other)| Some(other?.id)).chain(called);
-        unvisited.extend(callees.filter(|callee| *callee != first && found.insert(*callee)));
+        for (callee, kind) in view.model.apps.get(&app).into_iter().flat_map(|declared| callees(view, declared)) {
+            if kind >= least && callee != first && found.insert(callee) {
+                unvisited.push(callee);
+            }
+        }
     }
     found
 }

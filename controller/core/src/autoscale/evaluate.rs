@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::concurrency::{ConcurrencyInput, ConcurrentRequests, LASTING, concurrent_requests};
 use super::decide::UnorderedStart;
-use super::{bounds, hold, memory, metrics, policy, quota};
+use super::{bounds, callers, hold, memory, metrics, policy, quota};
 use crate::capacity::ranks::longest_start;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
@@ -23,9 +23,12 @@ use bellows_types::units::Millis;
 /// Evaluates the elastic apps whose demand changed.
 pub fn evaluate_changed(ctx: &mut LeaderContext<'_>) {
     quota::enforce(ctx);
-    for app in std::mem::take(&mut ctx.state.to_scale) {
-        evaluate(ctx, app);
-        quota::record(ctx, app);
+    // The second round is for the callees of apps that have grown in the first one.
+    for _ in 0..2 {
+        for app in std::mem::take(&mut ctx.state.to_scale) {
+            evaluate(ctx, app);
+            quota::record(ctx, app);
+        }
     }
     // The first replica of an app may have taken the room of another one.
     quota::enforce(ctx);
@@ -82,6 +85,7 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
         let reason = scaling.reason.clone();
         ctx.state.to_plan.insert(app);
         ctx.emit(EventKind::Scaled, EventSubject::app(app), reason);
+        callers::pass_on(ctx, app);
     } else if scaling.surplus != surplus {
         ctx.state.to_plan.insert(app);
     }

@@ -13,6 +13,9 @@ use crate::state::scaling::ScalingState;
 /// A start may always take this long, because a new revision may be slower than the measured one.
 const SLOW_START: Millis = Millis(30_000);
 
+/// A test replica may fail for a passing cause, such as a database that restarts.
+const TRIAL_ATTEMPTS: u32 = 3;
+
 /// What the ranks of an app's replicas depend on.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AppRanks {
@@ -23,7 +26,7 @@ pub struct AppRanks {
     pub min: u32,
     /// Required by the load now. `spare` counts only while the app is in use.
     needed: u32,
-    /// Includes what they have required lately, while the app is in use. Otherwise a demand that wavers around a whole
+    /// Includes what its policies have required lately, while the app is in use. Otherwise a demand that wavers around a whole
     /// number would lose a replica and take it back again and again.
     pub required: u32,
     /// The tier that the first replica has because of the app's use.
@@ -85,8 +88,7 @@ impl AppRanks {
             }
             None => return Rank::Surplus,
         };
-        let is_first = position == 1 && tier == Tier::Base;
-        Rank::Needed { priority: if is_first { self.first_priority } else { self.priority }, tier }
+        Rank::Needed { priority: if position == 1 { self.first_priority } else { self.priority }, tier }
     }
 
     /// Returns whether the app can do without the replica at this position at the moment.
@@ -97,11 +99,15 @@ impl AppRanks {
     /// Returns the rank of a test replica: that of the replica which it would replace. An app at zero gets one too.
     pub fn of_trial(&self, status: &AppStatus) -> Rank {
         match status.counts.staying() {
-            _ if status.trial.backoff.delay.level > 0 => Rank::Surplus,
+            _ if has_failed_trial(status) => Rank::Surplus,
             0 | 1 => Rank::Needed { priority: self.priority, tier: Tier::Base },
             staying => self.at(staying),
         }
     }
+}
+
+pub fn has_failed_trial(status: &AppStatus) -> bool {
+    status.trial.backoff.delay.level >= TRIAL_ATTEMPTS
 }
 
 fn is_demand_unknown(view: &ClusterView<'_>, status: &AppStatus, scaling: &ScalingState) -> bool {

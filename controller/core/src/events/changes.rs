@@ -181,6 +181,7 @@ fn app_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
     slots.into_iter().for_each(|slot| re_evaluate_replica(ctx, slot));
     certificates::app_changed(ctx, app);
     ctx.state.metric_readers.outdated.insert(app);
+    crate::autoscale::callers::pass_on(ctx, app);
     crate::routing::app_changed(ctx, app);
     ctx.state.to_plan.insert(app);
     runs_changed(ctx, app);

@@ -104,11 +104,12 @@ pub fn rejection(
     if spec.resources.fits(&(status.facts.capacity - status.reserved)) && !spec.resources.fits(&free) {
         return Some(rejection_by_app(view, node, request, class).unwrap_or(Filter::Booked));
     }
-    if spec.resources.cpu > free.cpu {
-        return Some(Filter::Cpu);
-    }
+    // Memory comes first, because CPU alone does not keep out a first replica.
     if spec.resources.memory > free.memory {
         return Some(Filter::Memory);
+    }
+    if spec.resources.cpu > free.cpu {
+        return Some(Filter::Cpu);
     }
     rejection_by_app(view, node, request, class)
 }

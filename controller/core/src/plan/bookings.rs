@@ -118,10 +118,14 @@ fn unneeded(view: &ClusterView<'_>, app: AppId) -> Vec<BookingId> {
     let waits_for_trial = unplaced.is_some_and(|unplaced| unplaced.trial);
     let mut needed = lacking(view, app).max(unplaced.map_or(0, |unplaced| unplaced.count));
 
-    // Those that wait for nothing are kept first, and then the oldest.
+    // Those that wait for nothing are kept first, and then the oldest. Those that cannot be met come last.
     let mut bookings: Vec<_> = view.state.bookings.of_app(app).collect();
     let waits = |booking: &Booking| booking.sources.iter().any(|id| view.state.replicas.get(*id).is_some());
-    bookings.sort_by_cached_key(|(_, booking)| (Reverse(booking.kept_until > view.now), waits(booking), booking.since));
+    if bookings.len() > needed as usize {
+        let is_unmet = |id: &BookingId| NodeLedger::of(view, id.node).shares[id].missing != Resources::default();
+        bookings
+            .sort_by_cached_key(|(id, one)| (is_unmet(id), Reverse(one.kept_until > view.now), waits(one), one.since));
+    }
     bookings.retain(|(id, booking)| {
         let spec = &declared.revision_to_start(waits_for_trial).spec;
         let is_usable = matches!(out_of_service(view, id.node, spec), None | Some(Filter::NotUp | Filter::DiskFull));

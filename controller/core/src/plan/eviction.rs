@@ -16,9 +16,14 @@ use bellows_types::reason::{ROOM, Reason};
 /// The reason for the end of a good replica that was not ready when a trial needed its place.
 pub const UNREADY_FOR_TRIAL: &str = "unready_for_trial";
 
+/// Lets a rollout go on in the capacity of one of its old replicas. Call it when no lower rank has any to give.
+pub fn replace_own_replica(ctx: &mut LeaderContext<'_>, app: AppId, is_trial: bool) {
+    if is_trial { evict_for_trial(ctx, app) } else { evict_for_rollout(ctx, app) }
+}
+
 /// Retires one outdated replica when new ones find no room beside the old ones. It waits until all current replicas are ready and none
 /// is retiring, and chooses a node where a new replica then fits: so at most one replica is missing because of this.
-pub fn evict_for_rollout(ctx: &mut LeaderContext<'_>, app: AppId) {
+fn evict_for_rollout(ctx: &mut LeaderContext<'_>, app: AppId) {
     let (Some(status), Some(declared)) = (ctx.state.apps.get(&app), ctx.model.apps.get(&app)) else {
         return;
     };

@@ -27,7 +27,7 @@ pub mod victims;
 pub mod volumes;
 pub mod workers;
 
-use crate::context::LeaderContext;
+use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
 
 /// Plans every app that changed. Without a quorum nothing may be ordered: the apps stay marked.
@@ -79,12 +79,19 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
 fn plan_marked(ctx: &mut LeaderContext<'_>) {
     while !ctx.state.to_plan.is_empty() {
         let mut apps: Vec<AppId> = ctx.state.to_plan.iter().copied().collect();
-        apps.sort_by_cached_key(|app| std::cmp::Reverse(ctx.view().priority(*app)));
+        apps.sort_by_cached_key(|app| std::cmp::Reverse(planning_order(&ctx.view(), *app)));
         for app in apps {
             ctx.state.to_plan.remove(&app);
             plan_app(ctx, app, u32::MAX);
         }
     }
+}
+
+/// An app without a replica comes before its callers, so the last one of a chain comes first.
+fn planning_order(view: &ClusterView<'_>, app: AppId) -> (Option<i32>, usize) {
+    let own = Some(view.priority(app));
+    let at_zero = view.state.apps.get(&app).filter(|status| status.counts.staying() == 0);
+    at_zero.map_or((own, 0), |status| (own.max(status.callers.priority), status.callers.in_use.len()))
 }
 
 /// Starts at most `most_starts` replicas of a service.

@@ -263,6 +263,8 @@ fn stop_busy_worker(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let deadline = retirement.map(|retirement| workers::deadline(&view, replica, retirement));
     if let Some(action) = deadline.and_then(|deadline| workers::stop_after_job(&view, replica, deadline)) {
         order_step(ctx, slot, action, RetirementStage::Stopping);
+    } else if workers::has_metrics(&view, replica) && workers::is_mark_unknown(&view, replica) {
+        ctx.plan_at(replica.app, ctx.now + ctx.limits.min_observation);
     }
 }
 

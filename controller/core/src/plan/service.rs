@@ -197,7 +197,6 @@ fn allocate(ctx: &mut LeaderContext<'_>, app: AppId, decision: &Decision, most_s
 fn finish(ctx: &mut LeaderContext<'_>, declared: &App, features: Features, is_frozen: bool) {
     let app = declared.id;
     if features.is_changing {
-        eviction::evict_for_rollout(ctx, app);
         eviction::evict_failed_trial(ctx, declared);
         if !is_frozen {
             trial::plan_despite_missing(ctx, app);

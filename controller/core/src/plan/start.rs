@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::capacity::ledger::{NodeLedger, available_to, has_booked};
-use crate::capacity::ranks::AppRanks;
+use crate::capacity::ranks::{AppRanks, has_failed_trial};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, NodeId, ReplicaId};
@@ -343,6 +343,13 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
         };
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
+    };
+    let text = match trial && has_failed_trial(status) {
+        true => format!(
+            "its test replicas have failed, so the next one waits for free capacity. See `bellows logs {0} --all`, or test it again with `bellows restart {0}`",
+            spec.name
+        ),
+        false => text,
     };
     let before = status.unplaced.take();
     let is_new = before.as_ref().is_none_or(|before| before.text != text);

@@ -49,7 +49,6 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
         let placed = start_replicas(ctx, app, 1, StartReason::Trial);
         report_unplaced(ctx, app, 1 - placed, StartReason::Trial);
         if placed == 0 {
-            evict_for_trial(ctx, app);
             return_room(ctx, app);
         }
     }

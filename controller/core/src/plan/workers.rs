@@ -153,12 +153,15 @@ pub fn is_by_autoscaler(view: &ClusterView<'_>, replica: &Replica, retirement: &
 ///
 /// Workers such as Celery's poll their queue, so they never look idle. For them, the metric shows that fewer are enough.
 pub fn waits_until_idle(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
-    // A restarted agent reports the mark only after its first measurement.
-    let session = view.state.node(replica.node).and_then(|status| status.live_session());
-    let may_hold_mark =
-        replica.observed.busy_mark || session.is_none_or(|one| view.now < one.since + view.limits.min_observation);
+    let may_hold_mark = replica.observed.busy_mark || is_mark_unknown(view, replica);
     is_only_moved(view, replica, retirement)
         || (is_by_autoscaler(view, replica, retirement) && (may_hold_mark || !has_metrics(view, replica)))
+}
+
+/// An agent reports the mark only after it has measured a new replica, and again after its own restart.
+pub fn is_mark_unknown(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    let session = view.state.node(replica.node).and_then(|status| status.live_session());
+    session.is_none_or(|one| view.now < one.since.max(replica.observed.ready_since) + view.limits.min_observation)
 }
 
 /// Returns whether the replica ends only to even out the cluster.

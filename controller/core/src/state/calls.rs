@@ -9,8 +9,8 @@ use serde::Serialize;
 pub struct CallerNeeds {
     /// The apps of its tenant that have demand and call it, directly or through others.
     pub in_use: BTreeSet<AppId>,
-    /// The highest priority among them.
+    /// The highest priority among its callers, with or without demand.
     pub priority: Option<i32>,
-    /// One of them grows or waits for capacity, so the app must have a replica.
+    /// A caller grows or waits for capacity, so the app must have a replica.
     pub requires_replica: bool,
 }

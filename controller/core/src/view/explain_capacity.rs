@@ -56,10 +56,13 @@ fn obstacle_fact(view: &ClusterView<'_>, app: AppId, rank: Rank, is_trial: bool)
         false => "the capacity that it needs is held by",
     };
     let remedy = match (rank, lowest) {
+        (Rank::Surplus, _) if is_trial => "Its test replicas have failed, so it takes only free capacity",
         (Rank::Surplus, _) => "It takes only free capacity",
         (_, Rank::Needed { tier: Tier::Resting, .. }) => "Such a replica is surplus 30 s after its last use",
-        (Rank::Needed { tier: Tier::Base, .. }, _) => "Add a node, lower `resources`, or raise `priority`",
-        _ => "Add a node, or raise `min` or `priority`",
+        (Rank::Needed { priority, .. }, _) if lowest < (Rank::Needed { priority, tier: Tier::Base }) => {
+            "Add a node, or raise `min` or `priority`"
+        }
+        _ => "Add a node, lower `resources`, or raise `priority`",
     };
     Some(format!("{scattered} replicas of the same or a higher rank; the lowest of them ranks as {lowest}. {remedy}"))
 }

@@ -33,7 +33,30 @@ fn a_chain_of_known_callees_starts_when_its_caller_grows() {
 }
 
 #[test]
-fn a_call_that_a_busy_app_does_not_repeat_is_forgotten() {
+fn bursts_of_a_caller_never_evict_its_callee() {
+    // The callee's `min`, and whether the caller declares it. Otherwise it has connected once, and stays connected.
+    for (min, is_declared) in [(1, true), (1, false), (0, true)] {
+        let mut cluster = cluster_with_room_for(4);
+        let db = declare(&mut cluster, "db", |bounds| bounds.min = min);
+        let mut web = AppSpec { priority: 10, ..spec("web", |_| {}) };
+        web.release.depends_on.extend(is_declared.then(|| "db".to_owned()));
+        cluster.request(apply(web));
+        let web = cluster.app("web");
+        if !is_declared {
+            call(&mut cluster, web, db, 0);
+        }
+        for held in [0, 9, 0, 9, 9, 0] {
+            cluster.hold(NODE, web, held, held.into());
+            cluster.run(Millis(20_000));
+        }
+        assert_eq!(counts(&cluster, [web, db]), [3, 1], "{min}, {is_declared}");
+        let eviction = cluster.events.iter().find(|event| event.reason.text.contains("needs its capacity"));
+        assert!(eviction.is_none(), "{min}, {is_declared}: {eviction:?}");
+    }
+}
+
+#[test]
+fn a_call_that_a_busy_app_does_not_repeat_starts_no_callee() {
     let mut cluster = cluster_with_room_for(5);
     let [web, mail] = ["web", "mail"].map(|name| declare(&mut cluster, name, |_| {}));
     call(&mut cluster, web, mail, 0);

@@ -159,15 +159,15 @@ fn a_drain_preempts_before_it_ends_the_higher_priority() {
 }
 
 #[test]
-fn a_release_that_crashes_preempts_only_once() {
+fn a_release_that_crashes_preempts_only_three_times() {
     let mut cluster = cluster(&[2]);
     declare(&mut cluster, fixed("high", 1, 1));
     let low = declare(&mut cluster, fixed("low", 1, 0));
     cluster.run(Millis(6_000));
     cluster.agents.values_mut().for_each(|agent| agent.crashes = Some((digest("broken"), Millis(100))));
     declare(&mut cluster, AppSpec { image: "broken".to_owned(), ..fixed("high", 1, 1) });
-    cluster.run(Millis(60_000));
-    assert_eq!((counts(&cluster, [low]), parked(&cluster)), ([1], 1));
+    cluster.run(Millis(300_000));
+    assert_eq!((counts(&cluster, [low]), parked(&cluster)), ([1], 3));
 }
 
 #[test]

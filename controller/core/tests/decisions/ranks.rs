@@ -6,7 +6,7 @@ use bellows_types::{AppSpec, Millis};
 
 use crate::room::{NODE, cluster_with_room_for, counts, declare, is_served, spec};
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, resources, sized};
+use crate::support::app::{app, apply, digest, resources, sized};
 
 /// Declares an app whose load requires 20 replicas.
 fn hungry(cluster: &mut TestCluster, name: &str, cpu: u64) -> AppId {
@@ -106,6 +106,37 @@ fn a_first_replica_does_not_wait_for_the_cpu_of_a_victim_and_the_victim_stays_pa
     assert_eq!(counts(&cluster, [busy, web]), [1, 1]);
 }
 
+/// Fills a node with two replicas of `web` and the growth of `batch`, and applies the next revision of `web`.
+fn release_beside_growth(crashes: bool) -> (TestCluster, AppId, AppId) {
+    let mut cluster = cluster_with_room_for(6);
+    cluster.request(apply(app("web", 2)));
+    let batch = hungry(&mut cluster, "batch", 500);
+    cluster.run(Millis(5_000));
+    cluster.agents.entry(NODE).or_default().crashes = crashes.then(|| (digest("two"), Millis(500)));
+    cluster.request(apply(AppSpec { image: "two".to_owned(), ..app("web", 2) }));
+    let web = cluster.app("web");
+    (cluster, web, batch)
+}
+
+#[test]
+fn a_rollout_evicts_a_lower_rank_before_it_stops_its_own_replica() {
+    let (mut cluster, web, batch) = release_beside_growth(false);
+    cluster.run(Millis(30_000));
+    let has_event = |code| cluster.events.iter().any(|event| event.reason.code == code);
+    assert!(has_event("rollout_done") && !has_event("make_way"));
+    assert_eq!(counts(&cluster, [web, batch]), [2, 4]);
+}
+
+#[test]
+fn a_failing_revision_evicts_for_three_test_replicas_and_then_says_why_it_waits() {
+    let (mut cluster, web, batch) = release_beside_growth(true);
+    cluster.run(Millis(200_000));
+    let tries = cluster.events.iter().filter(|event| event.reason.text.starts_with("tries the new revision"));
+    assert_eq!((tries.count(), counts(&cluster, [web, batch])), (3, [2, 4]));
+    let text = explained(&cluster, web);
+    assert!(text.contains("test it again with `bellows restart web`"), "{text}");
+}
+
 #[test]
 fn explain_names_the_outages_that_the_rules_leave() {
     let mut cluster = cluster_with_room_for(2);
@@ -127,6 +158,7 @@ fn explain_names_the_outages_that_the_rules_leave() {
     cluster.run(Millis(10_000));
     let text = explained(&cluster, web);
     assert!(text.contains("no other replica can free it sooner"), "{text}");
-    let lost = "app web needs its capacity for a replica that ranks as base at priority 0, and it ranks as resting";
+    let lost =
+        "app web needs its capacity for a replica that ranks as base at priority 0, and this one ranks as resting";
     assert!(cluster.events.iter().any(|event| event.reason.text.contains(lost)));
 }

@@ -310,11 +310,11 @@ fn a_retry_asks_a_sample_of_the_nodes_and_explain_asks_all() {
 
     cluster.set_disk_full(nodes[4], true);
     cluster.run(Millis(3_000));
-    assert!(summary(&cluster).contains("5 with too little CPU"), "{}", summary(&cluster));
+    assert!(summary(&cluster).contains("5 with too little memory"), "{}", summary(&cluster));
     let explained = format!("{:?}", cluster.core.view().explain_app(web));
     assert!(explained.contains("1 node (n5) with a full disk"), "{explained}");
 
     cluster.set_disk_full(nodes[0], true);
     cluster.run(Millis(3_000));
-    assert!(summary(&cluster).contains("2 with a full disk, 3 with too little CPU"), "{}", summary(&cluster));
+    assert!(summary(&cluster).contains("2 with a full disk, 3 with too little memory"), "{}", summary(&cluster));
 }

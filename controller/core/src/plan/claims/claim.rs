@@ -84,13 +84,10 @@ impl AppClaims {
     pub fn next(&self, view: &ClusterView<'_>) -> Option<Claim> {
         let status = view.state.apps.get(&self.app)?;
         let unplaced = status.unplaced.as_ref().filter(|unplaced| self.served < unplaced.count)?;
-        let (staying, wanted) = (status.counts.staying(), view.wanted(self.app));
+        let staying = status.counts.staying();
         let is_first = !unplaced.trial && staying + self.served == 0;
         let overdue = self.overdue.last().copied();
 
-        // A rollout of several replicas can use the capacity of its own.
-        let is_extra = unplaced.trial || staying + self.served >= wanted;
-        let can_replace_own = is_extra && staying > 1 && !is_being_drained(view, status);
         let late = overdue.filter(|overdue| overdue.is_late);
         let may_retry = late.is_none_or(|late| is_first && late.retries < MAX_DISTURBING_RETRIES);
         let position = staying + self.served + 1;
@@ -100,9 +97,14 @@ impl AppClaims {
             turn: Reverse((unplaced.since, self.app)),
             app: self.app,
             is_trial: unplaced.trial,
-            may_disturb: may_retry && !can_replace_own,
+            may_disturb: may_retry && !(staying >= view.wanted(self.app) && is_drained_by_pool(view, status)),
             overdue,
         })
+    }
+
+    /// Returns whether no claim so far has a booking that is on time.
+    pub fn is_unserved(&self) -> bool {
+        self.served == 0
     }
 
     pub fn advance(&mut self) {
@@ -121,9 +123,6 @@ impl AppClaims {
 }
 
 /// A pool cancels its own drain when capacity is short.
-fn is_being_drained(view: &ClusterView<'_>, status: &AppStatus) -> bool {
-    status
-        .leaving_per_node
-        .keys()
-        .any(|node| crate::plan::retire::drain_deadline(view, *node).is_some() && !view.model.is_drained_by_pool(*node))
+fn is_drained_by_pool(view: &ClusterView<'_>, status: &AppStatus) -> bool {
+    status.leaving_per_node.keys().any(|node| view.model.is_drained_by_pool(*node))
 }

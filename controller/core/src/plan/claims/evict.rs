@@ -58,7 +58,8 @@ fn evict(ctx: &mut LeaderContext<'_>, claim: Claim, offer: &Offer, slot: Replica
     let (node, role, is_standby) = (replica.node, replica.role, replica.is_standby());
     let claimant = name_for(&view, claim.app, offer.app);
     let own_rank = if is_standby { "is in standby".to_owned() } else { format!("ranks as {}", offer.cost.rank) };
-    let text = format!("{claimant} needs its capacity for a replica that ranks as {}, and it {own_rank}", claim.rank);
+    let text =
+        format!("{claimant} needs its capacity for a replica that ranks as {}, and this one {own_rank}", claim.rank);
 
     // Without the right to cut its work, the replica is retired as in a scale-down.
     let is_working = offer.cost.harm == Harm::Working;
@@ -74,7 +75,7 @@ fn evict(ctx: &mut LeaderContext<'_>, claim: Claim, offer: &Offer, slot: Replica
         status.trial.replaces_one = false;
     }
     if role == ReplicaRole::Trial && offer.cost.rank == Rank::Surplus {
-        // The next test replica must not take the capacity back.
+        // The next test replica waits for a back-off, as after a crash.
         failures::note_crash(ctx, offer.app, node, role);
     } else if (offer.cost.rank.is_unused() || !is_working) && !is_standby {
         lower_wanted_to_running(ctx, offer.app, &format!("{claimant} needs the capacity of an unused replica"));

@@ -86,8 +86,12 @@ impl Pass {
                 continue;
             }
             waiting_at_zero.extend(claim.is_first.then_some(claim.app));
+            let is_booked = self.book(ctx, claim);
+            if !is_booked && claims.is_unserved() {
+                super::eviction::replace_own_replica(ctx, claim.app, claim.is_trial);
+            }
             // A claim that cannot be met ends its app's turn, because the next ones rank no higher.
-            if self.book(ctx, claim) || claim.overdue.is_some() {
+            if is_booked || claim.overdue.is_some() {
                 claims.advance();
                 self.enqueue(&ctx.view(), claims, Step::Book);
             }

@@ -7,6 +7,7 @@ use bellows_types::AppId;
 use bellows_types::app::MetricValue;
 use bellows_types::metric_reading::MetricReading;
 
+use crate::chaos::InjectedBug;
 use crate::chaos::event::ControllerIndex;
 use crate::chaos::network::StreamEnd;
 use crate::chaos::simulation::Simulation;
@@ -37,6 +38,7 @@ impl Simulation {
             self.counts.count("queues that did not answer");
             self.traffic.capacity.metric_fails_until = self.now + self.traffic.random.between(2_000, 30_000);
         }
+        let is_hidden = self.options.injected_bug == InjectedBug::InterruptDemand && self.now % 60_000 < 35_000;
         for (app, (stream, assignment)) in self.traffic.capacity.readers.clone() {
             let Some(index) = (0..self.traffic.apps.len()).find(|index| self.app_id(*index) == Some(app)) else {
                 continue;
@@ -51,6 +53,7 @@ impl Simulation {
             let Some(node) = server.node.filter(|_| is_open) else { continue };
             let result = match self.now < self.traffic.capacity.metric_fails_until {
                 true => Err("connection refused".to_owned()),
+                false if is_hidden => Ok(MetricValue::whole(0)),
                 false => Ok(MetricValue::whole(self.known_jobs(index))),
             };
             let readings = vec![MetricReading { app, version: assignment.version, name: "jobs".to_owned(), result }];

@@ -9,7 +9,6 @@ mod pool;
 
 use std::collections::BTreeMap;
 
-use bellows_core::input::{AppTraffic, TrafficReport};
 use bellows_core::state::metrics::MetricAssignment;
 use bellows_types::AppId;
 use bellows_types::app::Scale;
@@ -20,7 +19,6 @@ pub(crate) use pool::{POOL_SERVERS, draw_pools};
 
 use super::requests::RequestSender;
 use super::{AppIndex, TrafficEvent};
-use crate::chaos::event::ServerIndex;
 use crate::chaos::network::StreamIndex;
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::apps::WorkKind;
@@ -78,21 +76,6 @@ impl Simulation {
                 self.apply_app(index);
             }
             (0..clients).for_each(|_| self.send_steady_request(index));
-        }
-    }
-
-    /// The injected bug: the leader misses the requests of each app for a quarter of the time, one app after the other.
-    pub(crate) fn interrupt_demand(&self, server: ServerIndex, report: &mut TrafficReport) {
-        let is_hidden =
-            |app: AppId| self.traffic.capacity.steady_since.is_some() && self.now / 5_000 % 4 == u64::from(app.0) % 4;
-        let processes = &self.servers[server].runtime.processes;
-        for (replica, requests) in &mut report.replicas {
-            if processes.iter().any(|((id, _), process)| id == replica && is_hidden(process.app)) {
-                *requests = 0;
-            }
-        }
-        for app in report.apps.iter_mut().filter(|app| is_hidden(app.app)) {
-            *app = AppTraffic { app: app.app, forwarded: Some(0), ..AppTraffic::default() };
         }
     }
 

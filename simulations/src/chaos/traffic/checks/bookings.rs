@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use bellows_types::capacity::AppBooking;
-use bellows_types::reason::ROOM;
+use bellows_types::reason::{ROOM, SCALE_DOWN};
 use bellows_types::{AppId, Bytes, NodeId, ReplicaId};
 
 use super::capacity::RESTING_MS;
@@ -120,15 +120,19 @@ impl Simulation {
     fn check_victim_kept_its_rights(&mut self, index: AppIndex, claimant: AppIndex) {
         let app = &self.traffic.apps[index];
         let (own, other) = (app.spec.priority, self.highest_priority_of_callers(claimant));
-        // The operator's last change may not have been committed yet.
+        // The operator's last change may not have been committed yet, and a wake may not have been reported yet.
         if own < other
+            || app.record.last_wake.is_some_and(|at| self.now < at + DEMAND_MS)
             || index == claimant
             || !self.is_calm_since(self.now - DEMAND_MS)
             || !self.clients.open.is_empty()
         {
             return;
         }
-        let left = self.traffic.programs_of(index).filter(|(_, one)| one.retired.is_none()).count() as u32;
+        // Its own policy may stop the rest in the same step.
+        let is_left =
+            |one: &RunningProgram| one.retired.as_ref().is_none_or(|(at, code)| *at == self.now && code == SCALE_DOWN);
+        let left = self.traffic.programs_of(index).filter(|(_, one)| is_left(one)).count() as u32;
         let has_lasted = |since: Option<u64>| since.is_some_and(|since| since + DEMAND_MS <= self.now);
         let is_in_use = has_lasted(app.record.capacity.requested_since);
         // Its requests are held, so its policy requires all of its replicas.

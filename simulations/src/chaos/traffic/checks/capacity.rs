@@ -35,7 +35,7 @@ pub(in crate::chaos::traffic) struct CapacityRecord {
     /// Since when it has waited for a first replica that could have capacity.
     denied_since: Option<u64>,
     pub(super) booking_ready_since: Option<u64>,
-    /// When no server last had room for another replica.
+    /// When the servers or its quota last lacked room for another replica.
     pub(super) lacked_room_at: u64,
 }
 
@@ -54,7 +54,8 @@ impl Simulation {
             let is_worker = matches!(app.program.work, WorkKind::Jobs { .. });
             let is_working = self.traffic.programs_of(index).any(|(_, one)| one.is_busy() || !one.was_ready);
             let is_used = requested_since.is_some() || is_working || is_worker;
-            let lacks_room = !self.open_servers().any(|server| self.has_unbooked_room_for(server, index));
+            let lacks_room =
+                self.is_at_quota(index) || !self.open_servers().any(|server| self.has_unbooked_room_for(server, index));
 
             let record = &mut self.traffic.apps[index].record;
             let last_arrival = record.arrivals.back().copied().unwrap_or(0);
@@ -105,6 +106,10 @@ impl Simulation {
         chain
     }
 
+    fn priority_at(&self, app: AppIndex, position: u32) -> i32 {
+        if position > 1 { self.traffic.apps[app].spec.priority } else { self.highest_priority_of_callers(app) }
+    }
+
     /// Includes the app's own.
     pub(super) fn highest_priority_of_callers(&self, app: AppIndex) -> i32 {
         self.callers_of(app).into_iter().map(|caller| self.traffic.apps[caller].spec.priority).max().unwrap_or(0)
@@ -124,15 +129,19 @@ impl Simulation {
             && self.is_calm_since(self.now)
     }
 
-    /// A quota caps the counts before any rank.
+    /// A quota caps the wanted counts before any rank. So a first replica that waits for capacity counts too.
     pub(super) fn is_at_quota(&self, index: AppIndex) -> bool {
-        let processes = self.servers.iter().flat_map(|server| server.runtime.processes.values());
-        let of_tenant =
-            processes.filter(|one| self.specs.get(&one.spec).is_some_and(|spec| spec.tenant == QUOTA_TENANT));
+        let counted = |other: AppIndex| {
+            let app = &self.traffic.apps[other];
+            let wants_one = other != index && (app.min() > 0 || app.record.capacity.requested_since.is_some());
+            self.traffic.programs.values().filter(|one| one.app == other).count().max(wants_one.into()) as u64
+        };
+        let has_tenant = |app: &AppIndex| self.traffic.apps[*app].spec.tenant == QUOTA_TENANT;
+        let used = || (0..self.traffic.apps.len()).filter(has_tenant).map(counted).sum::<u64>();
         self.has_capacity_workload()
+            && has_tenant(&index)
             && has_quota(self.seed)
-            && self.traffic.apps[index].spec.tenant == QUOTA_TENANT
-            && quota().replicas.is_some_and(|most| of_tenant.count() as u64 >= most)
+            && quota().replicas.is_some_and(|most| used() >= most)
     }
 
     pub(super) fn check_first_replica(&mut self, index: AppIndex) {
@@ -200,7 +209,12 @@ impl Simulation {
         if self.highest_priority_of_callers(program.app) < priority {
             return true;
         }
-        let is_ready = |one: &RunningProgram| one.was_ready && one.retired.is_none() && one.failed_check_at.is_none();
+        let is_ready = |one: &RunningProgram| {
+            one.was_ready
+                && one.retired.is_none()
+                && one.failed_check_at.is_none()
+                && self.open_servers().any(|open| open == one.server)
+        };
         let position = (self.traffic.programs_of(program.app).filter(|(_, one)| is_ready(one)).count() as u32)
             .saturating_sub(taken);
         let last_use =
@@ -208,7 +222,7 @@ impl Simulation {
         // A new leader assumes that every app was in use when it began.
         let last_use = last_use.unwrap_or(0).max(self.traffic.calm_since + UNKNOWN_GRACE_MS);
         let is_unused_for = |length: u64| last_use + IN_USE_MS + length.max(app.program.start_ms) <= self.now;
-        let ranks_lower = match app.spec.priority > priority {
+        let ranks_lower = match self.priority_at(program.app, position) > priority {
             true => is_unused_for(RESTING_MS) && app.bounds().is_some_and(|bounds| bounds.spare == 0),
             false => position > 1 || is_unused_for(0),
         };

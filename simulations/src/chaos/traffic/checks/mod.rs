@@ -94,9 +94,11 @@ impl Simulation {
     }
 
     fn is_past_drain_deadline(&self, server: ServerIndex) -> bool {
-        let is_past = |state| matches!(state, NodeState::Draining { deadline } if deadline.0 <= self.now);
-        let models = self.controllers.iter().map(|controller| controller.core.model());
-        models.filter_map(|model| model.nodes.get(&self.servers[server].node?)).any(|node| is_past(node.state))
+        self.controllers.iter().any(|controller| {
+            let node = self.servers[server].node.and_then(|node| controller.core.model().nodes.get(&node));
+            let now = self.now + controller.clock_offset;
+            node.is_some_and(|node| matches!(node.state, NodeState::Draining { deadline } if deadline.0 <= now))
+        })
     }
 
     fn free_room(&self, server: ServerIndex) -> Resources {
