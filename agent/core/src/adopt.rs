@@ -9,7 +9,7 @@ use crate::input::{FoundAttempt, FoundState};
 use crate::journal::Record;
 use crate::replica::{AcceptedStart, ManagedReplica, Phase, StopRequest};
 use crate::report::{ExitStatus, Reason};
-use crate::standby::Standby;
+use crate::standby::{Stage, Standby};
 use crate::startup_cpu::StartupCpu;
 use crate::units::Timestamp;
 
@@ -33,6 +33,7 @@ impl AgentCore {
         for id in lost {
             self.process_lost(now, id);
         }
+        self.replicas.values_mut().for_each(ManagedReplica::require_room_for_restart);
         self.touched.extend(self.replicas.keys());
     }
 
@@ -137,6 +138,16 @@ impl AgentCore {
 }
 
 impl ManagedReplica {
+    /// The journal stores a replica that crashed in standby as one that starts, although its capacity may be taken.
+    fn require_room_for_restart(&mut self) {
+        let awaits_restart = self.is_live() && self.observed.attempt > 0 && !self.has_process();
+        if let Some(Standby { stage: stage @ Stage::Starting { .. }, .. }) = self.standby.as_deref_mut()
+            && awaits_restart
+        {
+            *stage = Stage::Crashed;
+        }
+    }
+
     fn replay(&mut self, record: Record) {
         match record {
             Record::Parked { parked, order, .. } => (self.desired.parked, self.desired.last_order) = (parked, order),

@@ -63,6 +63,7 @@ scenario!(standby_agent_restart);
 scenario!(standby_beside_an_idle_reservation);
 scenario!(standby_borrows_unused_memory);
 scenario!(standby_commands);
+scenario!(standby_crashes_before_the_agent);
 scenario!(standby_crashes_on_a_full_node);
 scenario!(standby_ends_for_room);
 scenario!(standby_frozen_in_a_job);

@@ -12,6 +12,7 @@ use bellows_core::input::{Activity, Lifecycle};
 use bellows_core::model::command::Refusal;
 use bellows_core::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaRole, Retirement, RetirementCause};
 use bellows_types::app::{AppSpec, DisconnectPolicy};
+use bellows_types::report::StandbyState;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const INVARIANTS: [(u32, &str); 67] = [
@@ -400,7 +401,7 @@ impl Simulation {
         // An eviction frees capacity on one node, and a ready replica outranks one that is not.
         let is_alike = |other: &Replica| {
             let was_awake =
-                other.standby.as_ref().is_none_or(|one| one.report.state == bellows_types::report::StandbyState::Awake);
+                other.standby.as_ref().is_none_or(|one| one.report.state == StandbyState::Awake && one.order.is_none());
             was_awake && other.resources == victim.resources && other.observed.ready <= victim.observed.ready
         };
         let would_help =

@@ -46,14 +46,18 @@ pub(crate) struct SimulatedRuntime {
 
 impl SimulatedRuntime {
     /// Returns what a new agent finds. `clock` converts to its time.
-    pub(crate) fn found(&self, clock: impl Fn(u64) -> agent::Timestamp) -> Vec<agent::input::FoundAttempt> {
+    pub(crate) fn found(
+        &self,
+        clock: impl Fn(u64) -> agent::Timestamp,
+        is_unready: impl Fn(Attempt) -> bool,
+    ) -> Vec<agent::input::FoundAttempt> {
         let alive = self.processes.iter().map(|(attempt, process)| agent::input::FoundAttempt {
             replica: attempt.0,
             attempt: attempt.1,
             state: agent::input::FoundState::Alive {
                 address: address_of(*attempt),
                 started_at: clock(process.since),
-                was_unready: false,
+                was_unready: is_unready(*attempt),
             },
         });
         let ended = self.ended.iter().map(|(attempt, exit)| agent::input::FoundAttempt {

@@ -168,7 +168,8 @@ impl Simulation {
         }
         self.event_log.note(self.now, "agent starts", index as u64, server.life);
         let mut agent_core = agent::AgentCore::new(config);
-        let (records, found) = (server.journal.clone(), server.runtime.found(|at| server.clock(at)));
+        let records = server.journal.clone();
+        let found = server.runtime.found(|at| server.clock(at), |attempt| self.traffic.is_starting(attempt));
         let (heard, boot) = (server.clock(server.last_contact), server.boot_id());
         let adopted = agent::Input::Adopted { records, found, last_contact: heard, boot };
         let effects = agent_core.step(server.clock(self.now), adopted);

@@ -134,7 +134,8 @@ impl<'a> Checker<'a> {
         let valid = own.iter().filter(|one| one.withdrawn_in.is_none()).count();
         let used = replicas.iter().find(|one| status.allowances.contains_key(&one.id)).map(|one| one.id);
         self.require(used.is_none(), 18, || format!("{used:?} is a replica and still an allowance"));
-        if let Some(bounds) = self.bounds(id) {
+        // A node that returns brings its allowances back, and only a leader with a quorum may withdraw them.
+        if let Some(bounds) = self.bounds(id).filter(|_| self.view.state.has_quorum) {
             self.require(valid <= bounds.max as usize, 18, || {
                 format!("{id} has {valid} allowances of {}: {own:?}", bounds.max)
             });

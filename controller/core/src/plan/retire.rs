@@ -259,12 +259,9 @@ fn stop_busy_worker(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
     let retirement =
         replica.retirement.as_deref().filter(|retirement| !workers::waits_until_idle(&view, replica, retirement));
-    // It may have begun its next job since the report without the mark.
-    let deadline = retirement.map(|retirement| workers::deadline(&view, replica, retirement));
+    let deadline = retirement.map(|retirement| workers::final_deadline(&view, replica, retirement));
     if let Some(action) = deadline.and_then(|deadline| workers::stop_after_job(&view, replica, deadline)) {
         order_step(ctx, slot, action, RetirementStage::Stopping);
-    } else if workers::has_metrics(&view, replica) && workers::is_mark_unknown(&view, replica) {
-        ctx.plan_at(replica.app, ctx.now + ctx.limits.min_observation);
     }
 }
 

@@ -153,15 +153,12 @@ pub fn is_by_autoscaler(view: &ClusterView<'_>, replica: &Replica, retirement: &
 ///
 /// Workers such as Celery's poll their queue, so they never look idle. For them, the metric shows that fewer are enough.
 pub fn waits_until_idle(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> bool {
-    let may_hold_mark = replica.observed.busy_mark || is_mark_unknown(view, replica);
+    // A restarted agent reports the mark only after its first measurement.
+    let session = view.state.node(replica.node).and_then(|status| status.live_session());
+    let may_hold_mark =
+        replica.observed.busy_mark || session.is_none_or(|one| view.now < one.since + view.limits.min_observation);
     is_only_moved(view, replica, retirement)
         || (is_by_autoscaler(view, replica, retirement) && (may_hold_mark || !has_metrics(view, replica)))
-}
-
-/// An agent reports the mark only after it has measured a new replica, and again after its own restart.
-pub fn is_mark_unknown(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    let session = view.state.node(replica.node).and_then(|status| status.live_session());
-    session.is_none_or(|one| view.now < one.since.max(replica.observed.ready_since) + view.limits.min_observation)
 }
 
 /// Returns whether the replica ends only to even out the cluster.
@@ -200,6 +197,16 @@ pub fn uncut_deadline(view: &ClusterView<'_>, replica: &Replica) -> Timestamp {
     let declared = drain_time(view, replica);
     let is_final = is_worker(view, replica) || declared == Millis(0);
     view.now + if is_final { declared.max(UNHURRIED_DRAIN) } else { declared }
+}
+
+/// Returns the deadline to send with a worker's stop. It may have taken its busy mark since its last report.
+pub fn final_deadline(view: &ClusterView<'_>, replica: &Replica, retirement: &Retirement) -> Timestamp {
+    let marks_jobs = replica.observed.marked_at > Timestamp(0)
+        || view.state.apps.get(&replica.app).is_some_and(|status| status.counts.marked > 0);
+    match marks_jobs && is_by_autoscaler(view, replica, retirement) && !may_be_cut(view, replica) {
+        true => uncut_deadline(view, replica),
+        false => deadline(view, replica, retirement),
+    }
 }
 
 /// Returns whether a preempted replica runs past its deadline, because no higher priority and no minimum waits for it.

@@ -42,8 +42,10 @@ impl Simulation {
         self.note_borrower_without_leader(server, attempt.0);
         let known = &self.servers[server];
         let (reserved, capacity) = (known.runtime.reserved_without_borrowed_cpu(), known.capacity);
-        if let Some(app) = known.runtime.processes.get(&attempt).filter(|_| before.swapped.is_some()).map(|one| one.app)
-        {
+        // Without swap, a replica keeps its memory in standby, so its wake takes none.
+        let takes_memory =
+            |one: &&SimulatedProcess| before.swapped.is_some_and(|was| was.settled < one.resources.memory);
+        if let Some(app) = known.runtime.processes.get(&attempt).filter(takes_memory).map(|one| one.app) {
             self.check_beside_bookings(server, app, agent::Bytes(0));
         }
         self.invariants.require(reserved.fits(&capacity), 50, || {

@@ -123,6 +123,11 @@ pub(crate) struct TrafficWorkload {
 }
 
 impl TrafficWorkload {
+    /// The ingress tells a restarted agent which replicas are not ready yet.
+    pub(crate) fn is_starting(&self, attempt: Attempt) -> bool {
+        self.programs.get(&attempt).is_some_and(|running| !running.was_ready)
+    }
+
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             random: RandomStream::new(seed, "traffic"),

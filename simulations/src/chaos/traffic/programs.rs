@@ -46,7 +46,7 @@ pub(super) struct RunningProgram {
     pub(super) retired: Option<(u64, String)>,
     /// A higher priority or a `min` has booked its capacity, so its work may be cut.
     pub(super) is_preempted: bool,
-    /// The highest priority among the apps that have booked its capacity, and that app. Others get only what is left.
+    /// The highest priority among the apps with bookings on its server when it was evicted, and that app.
     pub(super) evicted_for: Option<(i32, AppIndex)>,
     /// It got an order after the deadline of its node's drain. Cancelling the drain does not undo that.
     pub(super) is_past_drain_deadline: bool,

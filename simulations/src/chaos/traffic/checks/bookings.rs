@@ -79,7 +79,7 @@ impl Simulation {
         };
         let victims: Vec<ReplicaId> =
             self.traffic.programs.iter().filter(|(_, one)| is_victim(one)).map(|(attempt, _)| attempt.0).collect();
-        victims.into_iter().for_each(|victim| self.note_claimant(app, victim));
+        victims.into_iter().for_each(|victim| self.note_claimant(app, victim, true));
     }
 
     pub(crate) fn note_borrower_without_leader(&mut self, server: ServerIndex, replica: ReplicaId) {
@@ -91,11 +91,12 @@ impl Simulation {
 
     /// Call it with each list that the leader sends. It names the victims of this step.
     pub(crate) fn check_victims(&mut self, bookings: &[AppBooking]) {
-        for booking in bookings {
-            booking.sources.iter().for_each(|source| self.note_claimant(booking.app, *source));
-        }
         let sources: BTreeSet<ReplicaId> = bookings.iter().flat_map(|one| one.sources.iter().copied()).collect();
         for source in sources {
+            // The bookings of a node can exchange their sources within a step.
+            bookings
+                .iter()
+                .for_each(|booking| self.note_claimant(booking.app, source, booking.sources.contains(&source)));
             let victim = self.traffic.programs.range((source, 0)..=(source, u32::MAX)).next().map(|(_, one)| one);
             let is_new = |one: &&RunningProgram| one.retired == Some((self.now, ROOM.to_owned()));
             let victim = victim.filter(is_new).filter(|one| one.was_ready && !one.standby.is_out_of_service());
@@ -106,23 +107,23 @@ impl Simulation {
         }
     }
 
-    fn note_claimant(&mut self, app: AppId, source: ReplicaId) {
+    fn note_claimant(&mut self, app: AppId, source: ReplicaId, waits_for_it: bool) {
         let Some(index) = self.app_index(app) else { return };
         let priority = self.highest_priority_of_callers(index);
         let claimant = &self.traffic.apps[index];
         for (_, victim) in self.traffic.programs.range_mut((source, 0)..=(source, u32::MAX)) {
             victim.evicted_for = victim.evicted_for.max(Some((priority, index)));
-            victim.is_preempted |=
-                claimant.spec.priority > self.traffic.apps[victim.app].spec.priority || claimant.min() > 0;
+            victim.is_preempted |= waits_for_it
+                && (claimant.spec.priority > self.traffic.apps[victim.app].spec.priority || claimant.min() > 0);
         }
     }
 
     fn check_victim_kept_its_rights(&mut self, index: AppIndex, claimant: AppIndex) {
         let app = &self.traffic.apps[index];
         let (own, other) = (app.spec.priority, self.highest_priority_of_callers(claimant));
-        // The operator's last change may not have been committed yet, and a wake may not have been reported yet.
+        // The operator's last change may not have been committed yet, and the messages about a wake may be on their way.
         if own < other
-            || app.record.last_wake.is_some_and(|at| self.now < at + DEMAND_MS)
+            || app.record.last_wake.max(app.record.capacity.wake_ordered_at).is_some_and(|at| self.now < at + DEMAND_MS)
             || index == claimant
             || !self.is_calm_since(self.now - DEMAND_MS)
             || !self.clients.open.is_empty()

@@ -35,6 +35,7 @@ pub(in crate::chaos::traffic) struct CapacityRecord {
     /// Since when it has waited for a first replica that could have capacity.
     denied_since: Option<u64>,
     pub(super) booking_ready_since: Option<u64>,
+    pub(super) wake_ordered_at: Option<u64>,
     /// When the servers or its quota last lacked room for another replica.
     pub(super) lacked_room_at: u64,
 }

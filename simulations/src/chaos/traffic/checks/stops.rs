@@ -30,7 +30,11 @@ impl Simulation {
         running.is_past_drain_deadline |= is_past;
         match order.action {
             OrderAction::Start { .. } => {}
-            OrderAction::Unpark | OrderAction::Wake(_) => running.retired = None,
+            OrderAction::Unpark => running.retired = None,
+            OrderAction::Wake(_) => {
+                running.retired = None;
+                self.traffic.apps[running.app].record.capacity.wake_ordered_at = Some(self.now);
+            }
             OrderAction::Standby(_) => {
                 running.retired = None;
                 running.standby_ordered_at = Some(self.now);
