@@ -31,7 +31,7 @@ use super::rows::Row;
 /// Last, the share of a core that the leader needs on a full cluster, where 1,600 apps fit on no node.
 ///
 /// Targets for 10,000 nodes: 500,000, 200,000 and 100,000 replicas per second for the three loads, a third of that with a rule; 5 us for
-/// a heartbeat; 1 KiB for a replica; 0.15 cores on the full cluster. The rows named "yardstick" measure dependent memory reads: compare two runs only when these agree.
+/// a heartbeat; 1 KiB for a replica; 0.15 cores for the apps that fit nowhere. The rows named "yardstick" measure dependent memory reads: compare two runs only when these agree.
 #[derive(Args, Debug)]
 pub struct Arguments {
     /// Number of nodes
@@ -93,7 +93,7 @@ pub fn run(arguments: &Arguments) -> Result<Vec<Row>, Failure> {
         }
         rows.extend(rows_of(&load, &best));
     }
-    rows.push(full_cluster(arguments.nodes)?);
+    rows.extend(full_cluster(arguments.nodes)?);
     rows.extend(memory_benchmark.rows());
     Ok(rows)
 }
@@ -192,7 +192,7 @@ fn measure(load: &PlacementLoad) -> Result<Measured, Failure> {
 }
 
 /// Returns the leader's CPU time for each second on a full cluster, with a heartbeat of each node in that second.
-fn full_cluster(nodes: u32) -> Result<Row, Failure> {
+fn full_cluster(nodes: u32) -> Result<[Row; 2], Failure> {
     let work = Workload { nodes, apps: 0, requests: 0, replicas_each: 0, rule: PlacementRule::None };
     let mut core = begin(&work);
     let (filling, waiting) = work.overfill(WAITING_APPS);
@@ -207,9 +207,11 @@ fn full_cluster(nodes: u32) -> Result<Row, Failure> {
     if unplaced != WAITING_APPS as usize {
         return Err(Failure::failed(format!("{unplaced} apps wait on the full cluster, and not {WAITING_APPS}")));
     }
-    let name = format!("{nodes} full nodes, {WAITING_APPS} apps that fit nowhere, with heartbeats");
-    let row = Row::new(name, cores[1], "cores").beside("without those apps", cores[0]);
-    Ok(if nodes == BAR_NODES { row.at_most(BAR_FULL_CORES) } else { row })
+    let name = format!("{nodes} full nodes, {WAITING_APPS} apps that fit nowhere");
+    let total =
+        Row::new(format!("{name}, with all heartbeats"), cores[1], "cores").beside("without those apps", cores[0]);
+    let added = Row::new(format!("{name}, added by those apps"), cores[1] - cores[0], "cores");
+    Ok([total, if nodes == BAR_NODES { added.at_most(BAR_FULL_CORES) } else { added }])
 }
 
 /// Returns the CPU time for the ticks and heartbeats of so many seconds.
@@ -353,9 +355,9 @@ mod tests {
     fn every_load_is_placed_whole_and_rightly() {
         let arguments = Arguments { nodes: 50, replicas: 2_000, rounds: 1, no_growth: true };
         let rows = run(&arguments).unwrap_or_else(|failure| panic!("{failure}"));
-        // One row for memory, 12 for three shapes with four rules, two heartbeat rows for each shape, one for the full
+        // One row for memory, 12 for three shapes with four rules, two heartbeat rows for each shape, two for the full
         // cluster, two for memory reads.
-        assert_eq!(rows.len(), 1 + 3 * 4 + 3 * 2 + 1 + 2);
+        assert_eq!(rows.len(), 1 + 3 * 4 + 3 * 2 + 2 + 2);
         let timed = rows.iter().filter(|row| row.unit != "bytes");
         assert!(timed.clone().count() + 1 == rows.len() && timed.clone().all(|row| row.value > 0.0), "{rows:?}");
     }

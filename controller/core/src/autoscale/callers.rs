@@ -18,21 +18,30 @@ pub fn note_call(ctx: &mut LeaderContext<'_>, caller: AppId, callee: AppId) {
     let is_within_tenant = caller != callee && tenant(caller).is_some() && tenant(caller) == tenant(callee);
     if let Some(status) = ctx.state.apps.get_mut(&caller).filter(|_| is_within_tenant) {
         status.callees.insert(callee, ctx.now);
+        ctx.state.in_calls.insert(caller);
     }
 }
 
 /// Computes anew what each app's callers need from it. Call it once in a tick.
 pub fn update(ctx: &mut LeaderContext<'_>) {
-    age_calls(ctx);
-    ctx.state.apps.values_mut().for_each(|status| status.callers = CallerNeeds::default());
-    ctx.model.apps.keys().for_each(|caller| pass_on(ctx, *caller));
+    let apps = std::mem::take(&mut ctx.state.in_calls);
+    for app in &apps {
+        let Some(status) = ctx.state.apps.get_mut(app) else { continue };
+        status.callers = CallerNeeds::default();
+        status.callees.retain(|callee, _| ctx.model.apps.contains_key(callee));
+        // Only the time in which an app has demand makes its calls older.
+        if status.scaling.as_ref().is_some_and(|scaling| scaling.reading.required(0) == 0) {
+            status.callees.values_mut().for_each(|at| *at = (*at + ctx.limits.tick).min(ctx.now));
+        }
+    }
+    apps.into_iter().for_each(|caller| pass_on(ctx, caller));
 }
 
 /// Adds the needs of one app to those of its callees. Call it before the app grows.
 pub fn pass_on(ctx: &mut LeaderContext<'_>, caller: AppId) {
     let view = ctx.view();
     let (Some(declared), Some(status)) = (view.model.apps.get(&caller), view.state.apps.get(&caller)) else { return };
-    if callees(&view, declared).next().is_none() {
+    if status.callees.is_empty() && declared.current.spec.release.depends_on.is_empty() {
         return;
     }
     let priority = Some(declared.current.spec.priority);
@@ -41,24 +50,15 @@ pub fn pass_on(ctx: &mut LeaderContext<'_>, caller: AppId) {
         true => chain_below(&view, caller, CallKind::Usual),
         false => BTreeSet::new(),
     };
-    for callee in chain_below(&view, caller, CallKind::Known) {
+    let known = chain_below(&view, caller, CallKind::Known);
+    ctx.state.in_calls.extend(known.iter().chain([&caller]));
+    for callee in known {
         let Some(AppStatus { callers: needs, .. }) = ctx.state.apps.get_mut(&callee) else { continue };
         needs.priority = needs.priority.max(priority);
         needs.in_use.extend(is_in_use.then_some(caller));
         if required.contains(&callee) && !std::mem::replace(&mut needs.requires_replica, true) {
             ctx.state.to_scale.insert(callee);
         }
-    }
-}
-
-/// Only the time in which an app has demand makes its calls older.
-fn age_calls(ctx: &mut LeaderContext<'_>) {
-    for status in ctx.state.apps.values_mut().filter(|status| !status.callees.is_empty()) {
-        let is_unused = status.scaling.as_ref().is_some_and(|scaling| scaling.reading.required(0) == 0);
-        for called_at in status.callees.values_mut().filter(|_| is_unused) {
-            *called_at = (*called_at + ctx.limits.tick).min(ctx.now);
-        }
-        status.callees.retain(|callee, _| ctx.model.apps.contains_key(callee));
     }
 }
 

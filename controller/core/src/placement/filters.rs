@@ -93,7 +93,9 @@ pub fn rejection(
     class: &EquivalenceClass,
 ) -> Option<Filter> {
     let spec = request.spec;
-    if let Some(filter) = out_of_service(view, node, spec) {
+    if class.entry(node).is_none_or(|entry| !entry.eligible)
+        && let Some(filter) = out_of_service(view, node, spec)
+    {
         return Some(filter);
     }
     if request.delayed_wakes.contains_key(&node) {

@@ -16,7 +16,8 @@ use bellows_types::reason::count;
 const MAX_NAMED: usize = 3;
 
 impl Rejections {
-    /// Returns why no node takes a replica of this revision. Asks every node, unless a sample confirms `earlier`.
+    /// Returns why no node takes a replica of this revision. Asks every node, unless a sample confirms `earlier`,
+    /// or the answers that another app of its class has just got.
     pub fn find(
         view: &ClusterView<'_>,
         classes: &mut ClassCache,
@@ -26,14 +27,32 @@ impl Rejections {
         earlier: Option<Self>,
     ) -> Self {
         let spec = &*placed_spec(view, app, revision);
-        let class = take_class(classes, view, (app, spec), false);
+        let mut class = take_class(classes, view, (app, spec), false);
         let spread = SpreadState::of(view, app, spec, &class.class, false);
         let is_memory_measured = spec.resources != revision.spec.resources;
         let request = PlacementRequest { is_memory_measured, ..PlacementRequest::new(view, app, spec, spread, trial) };
-        let confirmed = earlier.filter(|earlier| earlier.holds_for_named_nodes(view, &request, &class.class));
-        let rejections = confirmed.unwrap_or_else(|| Self::collect(view, &request, &class.class));
+        let holds = |known: &Self| known.holds_for_named_nodes(view, &request, &class.class);
+        let recent = class.class.rejections.as_ref().filter(|(at, _)| view.now < *at + view.limits.tick);
+        let shared = || recent.map(|(_, known)| known).filter(|known| known.applies_to(&request) && holds(known));
+        let rejections = earlier.filter(holds).or_else(|| shared().cloned()).unwrap_or_else(|| {
+            let collected = Self::collect(view, &request, &class.class);
+            class.class.rejections = Some((view.now, collected.clone()));
+            collected
+        });
         class.put_back(classes);
         rejections
+    }
+
+    /// Returns whether the same causes keep out a replica of another app of the class.
+    fn applies_to(&self, request: &PlacementRequest<'_>) -> bool {
+        let size = request.spec.resources;
+        let applies = |(filter, rejected): (&Filter, &RejectedNodes)| match filter {
+            Filter::Cpu => size.cpu > rejected.free.cpu,
+            Filter::Memory => size.memory > rejected.free.memory,
+            Filter::Booked => !size.fits(&rejected.free),
+            _ => *filter <= Filter::DiskFull,
+        };
+        request.delayed_wakes.is_empty() && self.0.iter().all(applies)
     }
 
     /// Its cost does not grow with the cluster. Each unplaced app is tried again every second.

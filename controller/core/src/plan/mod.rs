@@ -69,7 +69,6 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
     plan_marked(ctx);
 
     if !ctx.state.unplaced.is_empty() && ctx.now >= ctx.state.claims_pause_until.max(ctx.state.next_booking_pass) {
-        ctx.state.next_booking_pass = ctx.now + ctx.limits.tick;
         claims::book(ctx);
         plan_marked(ctx);
     }

@@ -35,6 +35,8 @@ struct Features {
     has_standby: bool,
     /// A revision is being tested, rolled out or rolled back, or replicas are being moved, drained or stopped.
     is_changing: bool,
+    /// A ready replica may show that a revision works.
+    may_prove_revision: bool,
 }
 
 impl Features {
@@ -51,7 +53,10 @@ impl Features {
                 || !status.stops_to_shorten.is_empty()
                 || status.keeps_old_ports
                 || status.trial.has_waited
-                || status.trial.replaces_one,
+                || status.trial.replaces_one
+                || status.rollout_announced
+                || status.rollout.is_some(),
+            may_prove_revision: counts.current_ready > 0 || status.trial.witness.is_some(),
         }
     }
 }
@@ -186,6 +191,9 @@ fn allocate(ctx: &mut LeaderContext<'_>, app: AppId, decision: &Decision, most_s
     let started = start::start_replicas(ctx, app, tried, plan.start_reason);
 
     let unplaced = replacements - replaced + growth - started + decision.claims;
+    if unplaced == 0 && !ctx.state.unplaced.contains(&app) {
+        return;
+    }
     let had_its_turn = unplaced > 0 && most_starts > 0 && allowed + replaced + started == most_starts;
     match ctx.state.apps.get_mut(&app).and_then(|status| status.unplaced.as_mut()).filter(|_| had_its_turn) {
         Some(waiting) => waiting.count = unplaced,
@@ -209,12 +217,14 @@ fn finish(ctx: &mut LeaderContext<'_>, declared: &App, features: Features, is_fr
         surplus::mark(ctx, app);
         allowances::plan(ctx, app);
     }
-    trial::record_good(ctx, app);
+    if features.may_prove_revision || features.is_changing || features.has_standby {
+        trial::record_good(ctx, app);
+    }
     if features.is_changing {
         rollback::roll_back_if_due(ctx, app);
+        rollout::report(ctx, app);
+        rollout::watch_progress(ctx, app);
     }
-    rollout::report(ctx, app);
-    rollout::watch_progress(ctx, app);
 }
 
 /// Returns whether an old replica has to stay. Ingresses keep its ports meanwhile.

@@ -6,8 +6,10 @@
 use std::collections::BTreeMap;
 
 use super::candidate_tree::{CandidateTree, EXCLUDED, Key};
+use super::rejections::Rejections;
 use crate::ids::{AppId, NodeId};
 use bellows_types::app::{AppSpec, Constraint};
+use bellows_types::time::Timestamp;
 use bellows_types::units::Resources;
 
 /// What the requests of a class have in common.
@@ -35,6 +37,8 @@ pub struct EquivalenceClass {
     /// Includes the node changes before this position.
     pub position: u64,
     pub last_used: u64,
+    /// Why the nodes rejected the last request that asked all of them, and when.
+    pub rejections: Option<(Timestamp, Rejections)>,
     /// By node id.
     entries: Vec<Option<ClassEntry>>,
     /// One per value of the spread label, and one for nodes without it.

@@ -89,6 +89,8 @@ pub struct ClusterState {
     /// When a replica was last known to start in the background, and likely to succeed.
     pub background_start_seen_at: Option<Timestamp>,
     pub bookings: Bookings,
+    /// The apps that call others or are called. `autoscale::callers` skips the rest.
+    pub in_calls: BTreeSet<AppId>,
     pub rebalanced_at: Timestamp,
     pub balance: BTreeMap<NodeId, NodeBalance>,
     #[serde(skip)]
@@ -161,6 +163,7 @@ impl ClusterState {
             rebalanced_at: now,
             balance: BTreeMap::new(),
             bookings: Bookings::default(),
+            in_calls: BTreeSet::new(),
             node_changes: NodeChanges::default(),
             classes: ClassCache::default(),
             timers: BTreeSet::new(),

@@ -11,7 +11,7 @@ mod search;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use bellows_types::capacity::LATE_AFTER;
-use bellows_types::{AppId, AppSpec, CpuMilli, Millis, NodeId, Resources};
+use bellows_types::{AppId, AppSpec, CpuMilli, Millis, NodeId, Resources, Timestamp};
 
 use super::start::{lends_cpu, may_borrow_cpu, with_request};
 use crate::autoscale::evaluate::lower_wanted;
@@ -42,7 +42,9 @@ pub fn retry(ctx: &mut LeaderContext<'_>) {
 pub fn book(ctx: &mut LeaderContext<'_>) {
     let view = ctx.view();
     let claims = view.state.unplaced.iter().map(|app| (AppClaims::for_bookings(&view, *app), Step::Book));
-    Pass::new(&view, claims).run(ctx);
+    let cost = Pass::new(&view, claims).run(ctx);
+    // Without a new claim, only time changes the ranks. Looking for that gets a tenth of the work.
+    ctx.state.next_booking_pass = ctx.now + ctx.limits.tick.max(Millis(10 * cost.0));
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,7 +79,8 @@ impl Pass {
         }
     }
 
-    fn run(mut self, ctx: &mut LeaderContext<'_>) {
+    /// Returns the time whose share of work the pass has used.
+    fn run(mut self, ctx: &mut LeaderContext<'_>) -> Millis {
         let mut waiting_at_zero = Vec::new();
         while let Some((claim, step)) = self.queue.pop() {
             let Some(mut claims) = self.apps.remove(&claim.app) else { continue };
@@ -102,7 +105,11 @@ impl Pass {
             waiting_at_zero.into_iter().for_each(|app| ctx.state.hold_requests_longer(app));
         }
         let work = self.work + self.search.map_or(0, |search| search.work);
-        ctx.state.claims_pause_until = ctx.now + Millis(ctx.limits.tick.0 * work / WORK_PER_TICK);
+        let cost = Millis(ctx.limits.tick.0 * work / WORK_PER_TICK);
+        // What the last tick has left unused may be spent at once.
+        let a_tick_ago = Timestamp(ctx.now.0.saturating_sub(ctx.limits.tick.0));
+        ctx.state.claims_pause_until = ctx.state.claims_pause_until.max(a_tick_ago) + cost;
+        cost
     }
 
     /// Starts the app's replicas that rank no lower than the next app's claim, so that equals share what is free.

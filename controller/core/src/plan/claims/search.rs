@@ -17,6 +17,8 @@ use crate::state::replica::{Replica, ReplicaRole};
 
 /// A claim takes the best of this many nodes that could take it. They are tried in the order of their cheapest offers.
 const MAX_COMPARED: usize = 32;
+/// Skipping so many apps or nodes costs as much as visiting one.
+const SKIPS_PER_VISIT: u64 = 16;
 
 /// What a claim needs from a node.
 pub struct Need<'a> {
@@ -69,9 +71,10 @@ pub struct Search {
 impl Search {
     /// Lists the nodes that have a booking, a leaving replica, or a replica below `highest`.
     pub fn new(view: &ClusterView<'_>, highest: Rank) -> Self {
-        let mut search = Self { work: view.state.apps.len() as u64, ..Self::default() };
+        let mut search = Self { work: view.state.apps.len() as u64 / SKIPS_PER_VISIT, ..Self::default() };
         let mut nodes: BTreeSet<NodeId> = view.state.bookings.iter().map(|(id, _)| id.node).collect();
         for (app, status) in view.state.apps.iter().filter(|(_, status)| !status.per_node.is_empty()) {
+            search.work += 1;
             let staying = status.counts.staying();
             if status.counts.alive() > staying || search.cache.ranks(view, *app).at(staying) < highest {
                 nodes.extend(status.per_node.keys());
@@ -134,7 +137,7 @@ impl Search {
         }
         if choices.is_empty() {
             self.largest = self.nodes.values().fold(Resources::default(), |largest, most| largest.max(*most));
-            self.work += self.nodes.len() as u64 / 16;
+            self.work += self.nodes.len() as u64 / SKIPS_PER_VISIT;
         }
         choices.into_iter().min_by_key(|choice| choice.order)
     }
