@@ -115,16 +115,6 @@ impl ElasticCluster {
     }
 
     fn note_event(&mut self, event: Event) {
-        if std::env::var("EV").is_ok() {
-            println!(
-                "{} {:?} {:?} {:?} {}",
-                self.now.utc(),
-                event.kind,
-                event.app,
-                event.replica.map(|r| r.to_string()),
-                event.reason.text
-            );
-        }
         let declared = event.app.and_then(|app| self.core.model().apps.get(&app));
         let is_read = declared.is_some_and(|app| app.current.spec.metrics().iter().any(|metric| !metric.is_pushed()));
         if is_read && event.reason.code == "demand_fell" && !self.queue.has_recent_value(self.now) {

@@ -128,19 +128,7 @@ impl TestCluster {
             Effect::Challenges { version, challenges } => self.challenges = (version, challenges),
             Effect::StartTask { id, task } => drop(self.tasks.insert(id, task)),
             Effect::CancelTask { id } => drop(self.tasks.remove(&id)),
-            Effect::Event(event) => {
-                if std::env::var("EV").is_ok() {
-                    println!(
-                        "{} {:?} {:?} {:?} {}",
-                        self.now,
-                        event.kind,
-                        event.app,
-                        event.replica.map(|r| r.counter),
-                        event.reason.text
-                    );
-                }
-                self.events.push(event)
-            }
+            Effect::Event(event) => self.events.push(event),
             Effect::CloseSession { node, ref why, retry, .. } => {
                 let retry = if retry { "retry" } else { "permanently" };
                 self.notes.push(format!("session of n{} closed ({retry}): {why}", node.0));
@@ -220,9 +208,6 @@ impl TestCluster {
                 agent.remembered.extend(ended.map(|replica| replica.report));
             }
             Effect::Allowances { session, version, allowances, bookings, .. } if agent.session == Some(session) => {
-                if std::env::var("EV").is_ok() {
-                    println!("{now} BOOKINGS {node} {bookings:?}");
-                }
                 agent.facts.bookings = bookings;
                 agent.allowances_version = version;
                 let unused = allowances.into_iter().filter(|one| !agent.replicas.contains_key(&one.id));
