@@ -70,7 +70,7 @@ pub enum Input {
     Hello {
         node: NodeId,
         session: SessionId,
-        facts: NodeFacts,
+        facts: Box<NodeFacts>,
         /// All running replicas, and terminated ones that no leader has acknowledged.
         inventory: Vec<ReplicaReport>,
         /// Terminated replicas that an earlier leader acknowledged. Only for explanations.

@@ -340,7 +340,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
         Input::Connecting { node, session, agent, obeyed } => sessions::connecting(ctx, node, session, agent, obeyed),
         Input::Alive { node, session, newcomer } => sessions::alive(ctx, node, session, newcomer),
         Input::Hello { node, session, facts, inventory, remembered } => {
-            inventory::hello(ctx, node, session, Hello { facts, inventory, remembered });
+            inventory::hello(ctx, node, session, Hello { facts: *facts, inventory, remembered });
         }
         Input::Report { node, session, report } => inventory::report(ctx, node, session, report),
         Input::Subscribe { node, session, apps, dropped } => traffic::subscribe(ctx, node, session, apps, dropped),

@@ -62,7 +62,13 @@ impl Workload {
             inputs.push(Input::Connecting { node, session, agent, obeyed });
             let capacity = Resources { cpu: CpuMilli(32_000), memory: NODE_MEMORY };
             let facts = NodeFacts { boot: "boot".to_owned(), capacity, labels: zone(node.0), ..NodeFacts::default() };
-            inputs.push(Input::Hello { node, session, facts, inventory: Vec::new(), remembered: Vec::new() });
+            inputs.push(Input::Hello {
+                node,
+                session,
+                facts: Box::new(facts),
+                inventory: Vec::new(),
+                remembered: Vec::new(),
+            });
         }
         for app in 0..self.apps {
             let (spec, digest) = (Box::new(self.spec(app)), SpecDigest::default());

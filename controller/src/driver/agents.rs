@@ -21,7 +21,7 @@ impl Driver {
                 }
             }
             AgentMessage::Hello { node, session, facts, inventory, remembered } => {
-                self.input(Input::Hello { node, session, facts: *facts, inventory, remembered });
+                self.input(Input::Hello { node, session, facts, inventory, remembered });
             }
             AgentMessage::Alive { node, session, newcomer } => self.input(Input::Alive { node, session, newcomer }),
             AgentMessage::Report { node, session, report } => self.input(Input::Report { node, session, report }),

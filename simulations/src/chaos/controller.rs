@@ -206,7 +206,7 @@ impl Simulation {
         let input = match message {
             ToController::Connecting { agent, obeyed } => Input::Connecting { node, session, agent, obeyed },
             ToController::Hello { facts, inventory, remembered } => {
-                Input::Hello { node, session, facts: *facts, inventory, remembered }
+                Input::Hello { node, session, facts, inventory, remembered }
             }
             ToController::Alive { newcomer } => Input::Alive { node, session, newcomer },
             ToController::Report(report) => Input::Report { node, session, report },

@@ -121,7 +121,7 @@ impl SimulatedNode {
         match effect {
             agent::Effect::Hello { session, inventory, remembered, allowances, bookings, .. } => {
                 let facts = NodeFacts { allowances, bookings, ..self.facts.clone() };
-                Some(Input::Hello { node, session, facts, inventory, remembered })
+                Some(Input::Hello { node, session, facts: Box::new(facts), inventory, remembered })
             }
             agent::Effect::Report { session, report, .. } => Some(Input::Report { node, session, report }),
             // A scenario reports the requests at the ingress.

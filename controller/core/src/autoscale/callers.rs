@@ -1,6 +1,7 @@
 //! Passes the needs of apps on to the apps that they call. Otherwise a caller's growth takes the capacity of its callee,
 //! and then waits for that callee.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use bellows_types::capacity::RESTS_FOR;
@@ -24,7 +25,7 @@ pub fn note_call(ctx: &mut LeaderContext<'_>, caller: AppId, callee: AppId) {
 
 /// Computes anew what each app's callers need from it. Call it once in a tick.
 pub fn update(ctx: &mut LeaderContext<'_>) {
-    let apps = std::mem::take(&mut ctx.state.in_calls);
+    let mut apps: Vec<AppId> = std::mem::take(&mut ctx.state.in_calls).into_iter().collect();
     for app in &apps {
         let Some(status) = ctx.state.apps.get_mut(app) else { continue };
         status.callers = CallerNeeds::default();
@@ -34,6 +35,9 @@ pub fn update(ctx: &mut LeaderContext<'_>) {
             status.callees.values_mut().for_each(|at| *at = (*at + ctx.limits.tick).min(ctx.now));
         }
     }
+
+    // With the highest priority first, each callee is raised once. So the work grows only with the number of calls.
+    apps.sort_by_cached_key(|app| Reverse(ctx.view().priority(*app)));
     apps.into_iter().for_each(|caller| pass_on(ctx, caller));
 }
 
@@ -45,26 +49,25 @@ pub fn pass_on(ctx: &mut LeaderContext<'_>, caller: AppId) {
         return;
     }
     let priority = Some(declared.current.spec.priority);
-    let is_in_use = has_demand(&view, declared, status);
-    let required = match is_in_use && requires_callees(&view, declared, status) {
-        true => chain_below(&view, caller, CallKind::Usual),
+    let raised = chain_below(&view, caller, CallKind::Known, |needs| needs.priority < priority);
+    let required = match requires_callees(&view, declared, status) {
+        true => chain_below(&view, caller, CallKind::Usual, |needs| !needs.requires_replica),
         false => BTreeSet::new(),
     };
-    let known = chain_below(&view, caller, CallKind::Known);
-    ctx.state.in_calls.extend(known.iter().chain([&caller]));
-    for callee in known {
-        let Some(AppStatus { callers: needs, .. }) = ctx.state.apps.get_mut(&callee) else { continue };
-        needs.priority = needs.priority.max(priority);
-        needs.in_use.extend(is_in_use.then_some(caller));
-        if required.contains(&callee) && !std::mem::replace(&mut needs.requires_replica, true) {
-            ctx.state.to_scale.insert(callee);
-        }
+
+    for callee in &raised {
+        ctx.state.apps.entry(*callee).and_modify(|status| status.callers.priority = priority);
     }
+    for callee in &required {
+        ctx.state.apps.entry(*callee).and_modify(|status| status.callers.requires_replica = true);
+    }
+    ctx.state.in_calls.extend(raised.iter().chain(&required).chain([&caller]));
+    ctx.state.to_scale.extend(required);
 }
 
-fn has_demand(view: &ClusterView<'_>, declared: &App, status: &AppStatus) -> bool {
-    let of_policy = status.scaling.as_ref().map(|scaling| scaling.reading.required_by_load() > 0);
-    declared.current.spec.job().is_none() && of_policy.unwrap_or_else(|| view.wanted(declared.id) > 0)
+/// Returns whether one app is known to call another one, directly or through others.
+pub fn calls(view: &ClusterView<'_>, caller: AppId, callee: AppId) -> bool {
+    chain_below(view, caller, CallKind::Known, |_| true).contains(&callee)
 }
 
 /// A callee starts before its caller grows. It also stays while the caller waits for capacity, or they would take turns.
@@ -90,13 +93,19 @@ fn callees<'a>(view: &ClusterView<'a>, declared: &'a App) -> impl Iterator<Item 
     named.chain(called.map(move |(callee, called_at)| (*callee, kind(*called_at))))
 }
 
-/// Returns the apps that an app calls, directly or through others.
-fn chain_below(view: &ClusterView<'_>, first: AppId, least: CallKind) -> BTreeSet<AppId> {
+/// Returns the apps that an app calls, directly or through others. An app for which `lacks` is false ends its branch.
+fn chain_below(
+    view: &ClusterView<'_>,
+    first: AppId,
+    least: CallKind,
+    lacks: impl Fn(&CallerNeeds) -> bool,
+) -> BTreeSet<AppId> {
     let mut found = BTreeSet::new();
     let mut unvisited = vec![first];
     while let Some(app) = unvisited.pop() {
         for (callee, kind) in view.model.apps.get(&app).into_iter().flat_map(|declared| callees(view, declared)) {
-            if kind >= least && callee != first && found.insert(callee) {
+            let is_lacking = view.state.apps.get(&callee).is_some_and(|status| lacks(&status.callers));
+            if kind >= least && is_lacking && callee != first && found.insert(callee) {
                 unvisited.push(callee);
             }
         }

@@ -27,6 +27,8 @@ pub mod victims;
 pub mod volumes;
 pub mod workers;
 
+use std::cmp::Reverse;
+
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
 
@@ -78,7 +80,7 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
 fn plan_marked(ctx: &mut LeaderContext<'_>) {
     while !ctx.state.to_plan.is_empty() {
         let mut apps: Vec<AppId> = ctx.state.to_plan.iter().copied().collect();
-        apps.sort_by_cached_key(|app| std::cmp::Reverse(planning_order(&ctx.view(), *app)));
+        apps.sort_by_cached_key(|app| Reverse(planning_order(&ctx.view(), *app)));
         for app in apps {
             ctx.state.to_plan.remove(&app);
             plan_app(ctx, app, u32::MAX);
@@ -86,11 +88,13 @@ fn plan_marked(ctx: &mut LeaderContext<'_>) {
     }
 }
 
-/// An app without a replica comes before its callers, so the last one of a chain comes first.
-fn planning_order(view: &ClusterView<'_>, app: AppId) -> (Option<i32>, usize) {
-    let own = Some(view.priority(app));
+/// A called app without a replica comes before its callers. Of two such apps, the one that wants less comes first.
+fn planning_order(view: &ClusterView<'_>, app: AppId) -> (i32, Option<Reverse<u32>>) {
     let at_zero = view.state.apps.get(&app).filter(|status| status.counts.staying() == 0);
-    at_zero.map_or((own, 0), |status| (own.max(status.callers.priority), status.callers.in_use.len()))
+    match at_zero.and_then(|status| status.callers.priority) {
+        Some(of_callers) => (view.priority(app).max(of_callers), Some(Reverse(view.wanted(app)))),
+        None => (view.priority(app), None),
+    }
 }
 
 /// Starts at most `most_starts` replicas of a service.

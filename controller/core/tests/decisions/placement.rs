@@ -172,7 +172,7 @@ impl Comparison {
         let cpu = CpuMilli(2_000 + u64::from(number % 4) * 2_000);
         let facts = NodeFacts { capacity: Resources { cpu, memory: Bytes(4 << 30) }, labels, ..Default::default() };
         let (inventory, remembered) = (Vec::new(), Vec::new());
-        self.core.step(self.now, Input::Hello { node, session, facts, inventory, remembered });
+        self.core.step(self.now, Input::Hello { node, session, facts: Box::new(facts), inventory, remembered });
     }
 
     fn perform(&mut self, op: &Op, nodes: u32) {

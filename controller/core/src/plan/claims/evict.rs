@@ -7,6 +7,7 @@ use bellows_types::{AppId, ReplicaId};
 use super::claim::{Claim, OverdueBooking};
 use super::offers::{Harm, Holder, Offer};
 use super::search::Choice;
+use crate::autoscale::callers::calls;
 use crate::autoscale::evaluate::lower_wanted_to_running;
 use crate::capacity::ledger::is_leaving;
 use crate::context::{ClusterView, LeaderContext};
@@ -94,10 +95,11 @@ fn name_for(view: &ClusterView<'_>, app: AppId, reader: AppId) -> String {
 /// Returns the sources of a late booking whose requests get no answers, and whose apps call the booking's app.
 pub fn stalled_callers(view: &ClusterView<'_>, overdue: OverdueBooking) -> Vec<ReplicaSlot> {
     let Some(booking) = view.state.bookings.get(overdue.id).filter(|_| overdue.is_late) else { return Vec::new() };
-    let callee = view.state.apps.get(&booking.app).filter(|status| status.counts.staying() == 0);
+    let is_at_zero = view.state.apps.get(&booking.app).is_some_and(|status| status.counts.staying() == 0);
     let is_stalled_caller = |app: AppId| {
-        callee.is_some_and(|callee| callee.callers.in_use.contains(&app))
+        is_at_zero
             && view.state.apps.get(&app).is_some_and(|status| status.requests.is_stalled(view.now))
+            && calls(view, app, booking.app)
     };
     let sources = booking.sources.iter().filter_map(|id| view.state.replicas.find(*id));
     let is_cut = |slot: &ReplicaSlot| {

@@ -22,7 +22,6 @@ use bellows_types::request_totals::{AnswerTimes, MeteredRequests};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Resources};
 
-#[expect(clippy::large_enum_variant, reason = "only a few are queued at a time")]
 enum Delivery {
     ToLeader(Input),
     ToAgent(NodeId, Effect),
@@ -244,7 +243,7 @@ impl TestCluster {
         let (facts, inventory) = (agent.facts.clone(), agent.inventory(now));
         let remembered = agent.remembered.clone();
         let (apps, report) = (agent.traffic.keys().copied().collect(), agent.traffic_report());
-        self.send_to_leader(Input::Hello { node, session, facts, inventory, remembered });
+        self.send_to_leader(Input::Hello { node, session, facts: Box::new(facts), inventory, remembered });
         self.send_to_leader(Input::Subscribe { node, session, apps, dropped: Vec::new() });
         self.send_to_leader(Input::Traffic { node, session, report });
     }
