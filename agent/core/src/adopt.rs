@@ -115,7 +115,7 @@ impl AgentCore {
                 replica.observed.startup_cpu = StartupCpu::Until(now);
                 // It stays ready, or unready, until a check says otherwise.
                 let health = &replica.spec.health;
-                replica.observed.listening = !was_unready || health.readiness.is_some();
+                replica.observed.listening |= !was_unready || health.readiness.is_some();
                 replica.observed.probes = ProbeTracker::adopted(health, started_at, now, was_unready);
                 if let Some(uptime) = replica.desired.stop.as_ref().and_then(|stop| stop.kill_uptime) {
                     replica.observed.phase = Phase::Stopping { kill_at: started_at + uptime, killed: false };

@@ -151,8 +151,13 @@ impl AgentCore {
         }
         let unknown = || (RejectionCause::Failed, format!("this session has not carried the spec {digest}"));
         let spec = self.specs.get(&digest).cloned().ok_or_else(unknown)?;
+        let borrows_cpu = start.reason.code == BORROWED_CPU;
+        if borrows_cpu {
+            // Otherwise it would take the CPU of a wake that the leader has ordered before it.
+            self.settle_wakes(now);
+        }
         let resources = reserved.resources - self.claims_that_yield_to(start.app);
-        let needed = if start.reason.code == BORROWED_CPU { without_cpu(spec.resources) } else { spec.resources };
+        let needed = if borrows_cpu { without_cpu(spec.resources) } else { spec.resources };
         self.check_capacity(needed, &Reserved { resources, ..*reserved })?;
         reserved.resources += spec.resources;
         reserved.starting += 1;

@@ -10,17 +10,21 @@ use bellows_agent_core::{
 };
 use bellows_types::app::{StandbyMode, StandbyTerms, WarmUpRequest};
 use bellows_types::capacity::AppBooking;
-use bellows_types::reason::ROOM;
+use bellows_types::reason::{BORROWED_CPU, ROOM};
 
 pub fn resources(cpu: u64, memory: u64) -> Resources {
     Resources { cpu: CpuMilli(cpu), memory: Bytes(memory) }
 }
-/// `1-2-3.1=alive` or `1-2-3.1=code:0`.
+/// `1-2-3.1=alive`, `1-2-3.1=unready` or `1-2-3.1=code:0`.
 pub fn found_attempt(word: &str) -> FoundAttempt {
     let (name, state) = word.split_once('=').expect("`ID.ATTEMPT=STATE`");
     let (id, attempt) = name.split_once('.').expect("`ID.ATTEMPT`");
     let state = match state {
-        "alive" => FoundState::Alive { address: "10.0.0.7".to_owned(), started_at: Timestamp(0), was_unready: false },
+        "alive" | "unready" => FoundState::Alive {
+            address: "10.0.0.7".to_owned(),
+            started_at: Timestamp(0),
+            was_unready: state == "unready",
+        },
         ended => FoundState::Ended(exit(ended)),
     };
     FoundAttempt { replica: id.parse().expect("a replica id"), attempt: attempt.parse().expect("a number"), state }
@@ -143,7 +147,7 @@ pub fn allowances(words: &[&str]) -> Input {
 fn order(word: &str) -> Order {
     let parts: Vec<&str> = word.split(':').collect();
     let action = match parts[1] {
-        "start" => OrderAction::Start {
+        "start" | "borrow" => OrderAction::Start {
             app: parts.get(4).map_or(AppId(1), |word| app(word)),
             revision: RevisionNumber(1),
             digest: digest(parts[3]),
@@ -164,7 +168,11 @@ fn order(word: &str) -> Order {
         replica: parts[2].parse().expect("a replica id"),
         action,
         reason: Reason::new(
-            if parts[1] == "stop-for-room" { ROOM } else { "scenario" },
+            match parts[1] {
+                "stop-for-room" => ROOM,
+                "borrow" => BORROWED_CPU,
+                _ => "scenario",
+            },
             format!("the leader ordered {}", parts[1]),
         ),
     }
