@@ -60,7 +60,8 @@ struct Entry {
     /// The whole app spec, hex-encoded, beside a `Record::Spec`.
     #[serde(rename = "spec", default, skip_serializing_if = "Option::is_none")]
     spec: Option<String>,
-    /// A `Record::Bookings` is stored here, beside a record that changes nothing. So earlier releases can read the line.
+    /// A `Record::Bookings` is stored here, beside a record that changes nothing. So earlier releases can read the
+    /// line.
     #[serde(rename = "bookings", default, skip_serializing_if = "Option::is_none")]
     bookings: Option<Vec<AppBooking>>,
 }

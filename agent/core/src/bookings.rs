@@ -51,7 +51,8 @@ impl AgentCore {
     }
 
     /// An ended replica keeps its capacity until the leader has acknowledged its end. By then it has booked that
-    /// capacity for the replacement, or has ordered one. Without a leader, only one that can start nowhere else keeps it.
+    /// capacity for the replacement, or has ordered one. Without a leader, only one that can start nowhere else keeps
+    /// it.
     fn awaits_replacement(&self, replica: &ManagedReplica) -> bool {
         let Phase::Ended(end) = &replica.observed.phase else { return false };
         (self.session.is_some() || replica.spec.has_volumes)

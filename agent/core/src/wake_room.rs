@@ -1,5 +1,5 @@
-//! Capacity for wakes. A replica leaves standby only when its full reservation fits, so no wake can take the memory of a
-//! serving replica.
+//! Capacity for wakes. A replica leaves standby only when its full reservation fits, so no wake can take the memory of
+//! a serving replica.
 //!
 //! A waiting wake is a booking in the node's ledger, after those of the leader. Its sources are the cheapest that are
 //! enough. Replicas of apps without standby are the leader's to end.

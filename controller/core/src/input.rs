@@ -183,7 +183,7 @@ pub struct TrafficReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppTraffic {
     pub app: AppId,
-    /// The apps whose replicas have called it in the second before its latest request.
+    /// The apps whose replicas have called it lately, or whose calls are queued.
     #[serde(default)]
     pub callers: Vec<AppId>,
     /// Requests of this ingress's own clients that are in replicas now, on any node. `None` from an agent that does not count them.

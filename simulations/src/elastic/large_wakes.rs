@@ -1,4 +1,5 @@
-//! A request wakes a large app on a node that small servers of a lower priority fill. They end one by one, while other apps want each piece of their room.
+//! A request wakes a large app on a node that small servers of a lower priority fill. They end one by one, while other
+//! apps want each piece of their room.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +80,8 @@ fn server(name: &str) -> AppSpec {
     spec
 }
 
-/// Its `max` has room for an allowance, because the requests are reported past the agent, which therefore never uses one.
+/// Its `max` has room for an allowance, because the requests are reported past the agent, which therefore never uses
+/// one.
 fn on_requests(name: &str) -> AppSpec {
     let policies = vec![ScalingPolicy::Concurrency { target: 1 }];
     let policy = Autoscaling { policies, idle_grace: Millis(3_600_000), ..policy(0, 2) };

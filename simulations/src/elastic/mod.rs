@@ -1,4 +1,5 @@
-//! Runs the decisions of a leader and its agents about pools, priorities and rebalancing in steps of one second, with a cloud.
+//! Runs the decisions of a leader and its agents about pools, priorities and rebalancing in steps of one second, with a
+//! cloud.
 //!
 //! Messages take no time and are never lost, which makes it fast enough for a week or for a thousand nodes. `chaos` covers the network.
 

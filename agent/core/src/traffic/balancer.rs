@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bellows_types::capacity::IN_USE_FOR;
+
 pub use self::no_wake::NoWakeDecision;
 pub use self::request::{
     Admission, DeclineReason, Dequeued, RequestDecision, RequestOutcome, ResponseStart, TrackedRequest,
@@ -19,7 +21,7 @@ use super::sharing::{Sharing, StartingReplicas};
 use super::update::{BackendUpdate, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
 use super::wake::choose_standby;
 use super::{Demand, RejectedRequests};
-use crate::ids::ReplicaId;
+use crate::ids::{AppId, ReplicaId};
 use crate::units::{Bytes, Timestamp};
 
 /// Replicas that may decline a request before it is held.
@@ -38,7 +40,7 @@ pub struct AppBalancer {
     rejected: RejectedRequests,
     arrivals: u64,
     /// When each app last called this one. See `Demand::callers`.
-    callers: BTreeMap<crate::ids::AppId, Timestamp>,
+    callers: BTreeMap<AppId, Timestamp>,
     tickets: u64,
     /// Number of requests that were sent to replicas.
     forwarded: u64,
@@ -57,7 +59,9 @@ impl AppBalancer {
     pub fn arrive(&mut self, now: Timestamp, bytes: Bytes) -> (TrackedRequest, RequestDecision) {
         self.advance_meter(now);
         self.arrivals += 1;
-        self.callers.retain(|_, called_at| now - *called_at <= bellows_types::capacity::IN_USE_FOR);
+        // A caller that waits makes no further calls, and a new leader must learn of it too.
+        let waiting_since = self.queue.oldest().unwrap_or(now);
+        self.callers.retain(|_, called_at| waiting_since - *called_at <= IN_USE_FOR);
         self.tickets += 1;
         let mut request =
             TrackedRequest { ticket: Ticket(self.tickets), ahead: 0, since: now, bytes, tried: Vec::new() };
@@ -66,7 +70,7 @@ impl AppBalancer {
     }
 
     /// Notes that the next request comes from a replica of this app.
-    pub fn note_caller(&mut self, now: Timestamp, caller: crate::ids::AppId) {
+    pub fn note_caller(&mut self, now: Timestamp, caller: AppId) {
         self.callers.insert(caller, now);
     }
 

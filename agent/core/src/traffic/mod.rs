@@ -70,7 +70,7 @@ pub struct Demand {
     /// For each replica of this node that a request has woken: the time from that request to the first answer. Absent in standby.
     #[serde(default)]
     pub wake_times: Vec<(ReplicaId, crate::units::Millis)>,
-    /// The apps whose replicas have called it in the second before its latest request.
+    /// The apps whose replicas have called it since a second before its oldest queued or its latest request.
     #[serde(default)]
     pub callers: Vec<crate::ids::AppId>,
 }

@@ -1,8 +1,8 @@
-//! Passes the needs of apps on to the apps that they call. Otherwise a caller's growth takes the capacity of its callee,
-//! and then waits for that callee.
+//! Passes the needs of apps on to the apps that they call. Otherwise a caller's growth takes the capacity of its
+//! callee, and then waits for that callee.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::capacity::RESTS_FOR;
 use bellows_types::{AppId, Timestamp};
@@ -65,12 +65,32 @@ pub fn pass_on(ctx: &mut LeaderContext<'_>, caller: AppId) {
     ctx.state.to_scale.extend(required);
 }
 
-/// Returns whether one app is known to call another one, directly or through others.
-pub fn calls(view: &ClusterView<'_>, caller: AppId, callee: AppId) -> bool {
-    chain_below(view, caller, CallKind::Known, |_| true).contains(&callee)
+/// Returns the apps that an app is known to call, directly or through others.
+pub fn callees_of(view: &ClusterView<'_>, caller: AppId) -> BTreeSet<AppId> {
+    chain_below(view, caller, CallKind::Known, |_| true)
 }
 
-/// A callee starts before its caller grows. It also stays while the caller waits for capacity, or they would take turns.
+/// Returns the apps that are known to call an app, directly or through others.
+pub fn callers_of(view: &ClusterView<'_>, callee: AppId) -> BTreeSet<AppId> {
+    let mut found = BTreeSet::new();
+    if view.state.apps.get(&callee).is_none_or(|status| status.callers.priority.is_none()) {
+        return found;
+    }
+    let mut direct: BTreeMap<AppId, Vec<AppId>> = BTreeMap::new();
+    for declared in view.state.in_calls.iter().filter_map(|app| view.model.apps.get(app)) {
+        callees(view, declared).for_each(|(called, _)| direct.entry(called).or_default().push(declared.id));
+    }
+
+    let mut unvisited = vec![callee];
+    while let Some(app) = unvisited.pop() {
+        let callers = direct.remove(&app).unwrap_or_default();
+        unvisited.extend(callers.into_iter().filter(|caller| *caller != callee && found.insert(*caller)));
+    }
+    found
+}
+
+/// A callee starts before its caller grows. It also stays while the caller waits for capacity, or they would take
+/// turns.
 fn requires_callees(view: &ClusterView<'_>, declared: &App, status: &AppStatus) -> bool {
     let base = view.bounds(declared).map_or(u32::MAX, |bounds| bounds.min.max(1));
     let grows = status.scaling.as_ref().is_some_and(|scaling| scaling.reading.required_by_load() > base);

@@ -26,8 +26,8 @@ pub struct AppRanks {
     pub min: u32,
     /// Required by the load now. `spare` counts only while the app is in use.
     needed: u32,
-    /// Includes what its policies have required lately, while the app is in use. Otherwise a demand that wavers around a whole
-    /// number would lose a replica and take it back again and again.
+    /// Includes what its policies have required lately, while the app is in use. Otherwise a demand that wavers around
+    /// a whole number would lose a replica and take it back again and again.
     pub required: u32,
     /// The tier that the first replica has because of the app's use.
     first_tier: Option<Tier>,

@@ -6,7 +6,7 @@ use crate::input::Lifecycle;
 use crate::state::allowance::ALLOWANCE;
 use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::{PlacementRecord, Replica};
-use bellows_types::units::Resources;
+use bellows_types::units::{CpuMilli, Resources};
 
 impl Checker<'_> {
     pub(super) fn check_nodes(&mut self) {
@@ -55,10 +55,15 @@ impl Checker<'_> {
         for borrower in replicas.iter().filter(|one| one.placement.borrows_cpu()) {
             reserved.cpu = reserved.cpu - borrower.resources.cpu;
         }
+        // A borrower needs only memory, also beside replicas that borrowed CPU while their agent had no leader.
+        let newest = replicas.iter().filter(|replica| replica.start_order.is_some()).max_by_key(|replica| replica.id);
+        if newest.is_some_and(|newest| newest.placement.borrows_cpu()) {
+            reserved.cpu = CpuMilli(0);
+        }
         let fits = reserved.fits(&status.facts.capacity);
         // So may a wake, or the growth of a standby replica.
         let fits = fits || replicas.iter().any(|one| one.standby.is_some());
-        let newest = replicas.iter().filter(|replica| replica.start_order.is_some()).map(|replica| replica.id).max();
+        let newest = newest.map(|replica| replica.id);
         self.require(fits || newest.is_none() || status.liveness != Liveness::Up, 1, || {
             let (reserved, capacity) = (status.reserved, status.facts.capacity);
             format!("{id} has {reserved:?} of {capacity:?} reserved, and {newest:?} was placed on it")

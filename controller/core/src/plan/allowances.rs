@@ -135,7 +135,8 @@ pub fn confirmed(ctx: &mut LeaderContext<'_>, node: NodeId, version: u64) {
     ids.into_iter().for_each(|id| ctx.state.release_allowance(node, id));
 }
 
-/// Drops the reported allowances whose replicas this leader has ordered. The order was lost, and its id is not used again.
+/// Drops the reported allowances whose replicas this leader has ordered. The order was lost, and its id is not used
+/// again.
 pub fn drop_ordered(ctx: &mut LeaderContext<'_>, node: NodeId) {
     let reported = ctx.state.node(node).map(|status| status.facts.allowances.clone()).unwrap_or_default();
     let (ordered, unused): (Vec<_>, Vec<_>) =

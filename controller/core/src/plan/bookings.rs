@@ -179,7 +179,8 @@ fn needed_beside_volumes(view: &ClusterView<'_>, declared: &App, earlier: &[Book
     needed
 }
 
-/// Returns the booking that gives an app `total` on a node, together with its other bookings and the replicas that stay.
+/// Returns the booking that gives an app `total` on a node, together with its other bookings and the replicas that
+/// stay.
 fn rest_of(view: &ClusterView<'_>, app: AppId, node: NodeId, total: Resources, earlier: &[BookingId]) -> Booking {
     let others = view.state.bookings.on(node).filter(|(id, booking)| booking.app == app && !earlier.contains(id));
     let size = others.fold(total, |rest, (_, booking)| rest - booking.size);

@@ -278,7 +278,8 @@ fn plan_input(ctx: &mut LeaderContext<'_>, declared: &App, features: Features) -
     }
 }
 
-/// Returns how many replicas may start, so that the app never exceeds `policy.max` even if agents use all its allowances.
+/// Returns how many replicas may start, so that the app never exceeds `policy.max` even if agents use all its
+/// allowances.
 fn start_limit(view: &ClusterView<'_>, declared: &App) -> u32 {
     let status = view.state.apps.get(&declared.id).filter(|status| !status.allowances.is_empty());
     // Without allowances, the wanted count is within the bounds.

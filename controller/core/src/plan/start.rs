@@ -169,9 +169,9 @@ pub fn may_start_on_borrowed_cpu(view: &ClusterView<'_>, app: AppId, node: NodeI
 
 /// A borrower would take the CPU that a higher priority has booked, and would be evicted for it at once.
 pub fn lends_cpu(view: &ClusterView<'_>, app: AppId, node: NodeId) -> bool {
-    let own_priority = AppRanks::of(view, app).first_priority;
+    let priority = |app| AppRanks::of(view, app).first_priority;
     let is_awaited = |booking: &Booking| {
-        booking.size.cpu.0 > 0 && view.priority(booking.app) > own_priority && !may_borrow_cpu(view, booking.app)
+        booking.size.cpu.0 > 0 && priority(booking.app) > priority(app) && !may_borrow_cpu(view, booking.app)
     };
     view.state.node(node).is_some_and(|status| status.facts.has(RANKS))
         && !view.state.bookings.on(node).any(|(_, booking)| is_awaited(booking))

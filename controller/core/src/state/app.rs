@@ -71,7 +71,8 @@ pub struct AppStatus {
     pub uses_last_resorts: Option<bool>,
     /// Present when policies decide the count.
     pub scaling: Option<ScalingState>,
-    /// The apps of its tenant that it has called, each with the time of the last call. Time without demand does not count.
+    /// The apps of its tenant that it has called, each with the time of the last call. Time without demand does not
+    /// count.
     pub callees: BTreeMap<AppId, Timestamp>,
     pub callers: CallerNeeds,
     pub backoff: CrashBackoff,

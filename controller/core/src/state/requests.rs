@@ -175,8 +175,12 @@ impl RequestCounts {
 
     /// Returns whether replicas have given no answer for unusually long. They wait for something, or requests have become much longer.
     pub fn is_stalled(&self, now: Timestamp) -> bool {
-        let patience = SHORTEST_STALL.max(Millis(self.service_us(now).unwrap_or(0) / 1_000 * 2));
-        self.unanswered_since.is_some_and(|since| now - since >= patience)
+        self.unanswered_since.is_some_and(|since| self.is_unusually_long(now, since))
+    }
+
+    /// Returns whether a request that has been open since this time has stalled.
+    pub fn is_unusually_long(&self, now: Timestamp, since: Timestamp) -> bool {
+        now - since >= SHORTEST_STALL.max(Millis(self.service_us(now).unwrap_or(0) / 1_000 * 2))
     }
 
     /// Returns whether replicas have answered after `since`, steadily or between two pauses. The end of a stall is neither.

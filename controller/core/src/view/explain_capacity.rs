@@ -8,8 +8,10 @@ use crate::capacity::ledger::NodeLedger;
 use crate::context::ClusterView;
 use crate::placement::filters::out_of_service;
 use crate::placement::measured::placed_spec;
-use crate::plan::claims::{AppClaims, Obstacles};
+use crate::plan::claims::{AppClaims, Claim, Obstacles};
+use crate::plan::workers::{is_worker, may_cut};
 use crate::state::bookings::Booking;
+use crate::state::replica::Replica;
 
 /// Bookings that are named for one app.
 const MAX_NAMED: usize = 3;
@@ -21,50 +23,68 @@ pub(super) fn claim_facts(view: &ClusterView<'_>, app: AppId) -> Vec<String> {
     let booked = view.state.bookings.of_app(app).filter(|(_, booking)| !booking.sources.is_empty());
     facts.extend(booked.take(MAX_NAMED).map(|(id, booking)| booking_fact(view, id.node, booking)));
     if facts.len() == 1 {
-        facts.extend(obstacle_fact(view, app, claim.rank, claim.is_trial));
+        facts.extend(obstacle_fact(view, claim));
     }
     facts
 }
 
 fn booking_fact(view: &ClusterView<'_>, node: NodeId, booking: &Booking) -> String {
-    let leaving = booking.sources.iter().filter(|id| view.state.replicas.get(**id).is_some()).count();
-    let (name, leaving) = (view.node_name(node), count(leaving as u64, "replica is", "replicas are"));
-    let fact = format!("capacity is reserved for it on {name}, where {leaving} being stopped to free it");
-    match view.now - booking.since {
-        waited if waited < LATE_AFTER => fact,
-        waited => format!(
-            "{fact}; that has taken {} s, and no other replica can free it sooner. Lower `stop_grace` and `drain_deadline` of those apps, or add a node",
-            waited.0 / 1_000
-        ),
+    let sources = || booking.sources.iter().filter_map(|id| view.state.replicas.get(*id));
+    let leaving = count(sources().count() as u64, "replica is", "replicas are");
+    let fact =
+        format!("capacity is reserved for it on {}, where {leaving} being stopped to free it", view.node_name(node));
+    let waited = view.now - booking.since;
+    if waited < LATE_AFTER {
+        return fact;
     }
+
+    let is_working = |replica: &Replica| !replica.is_stopping() || is_worker(view, replica);
+    let remedy = match sources().any(|replica| is_working(replica) && !may_cut(view, booking.app, replica.app)) {
+        true => "Their work is aborted only for a higher `priority` or for `min`. Raise one of those, or add a node",
+        false => "Lower `stop_grace` and `drain_deadline` of those apps, or add a node",
+    };
+    format!("{fact}; that has taken {} s, and no other replica can free it sooner. {remedy}", waited.0 / 1_000)
 }
 
 /// Says why no lower rank can give the replica its capacity.
-fn obstacle_fact(view: &ClusterView<'_>, app: AppId, rank: Rank, is_trial: bool) -> Option<String> {
+fn obstacle_fact(view: &ClusterView<'_>, claim: Claim) -> Option<String> {
+    let Claim { app, rank, is_trial, .. } = claim;
     let spec = placed_spec(view, app, view.model.apps.get(&app)?.revision_to_start(is_trial));
     let nodes = view.state.nodes().filter(|(node, status)| {
         out_of_service(view, *node, &spec).is_none() && spec.resources.fits(&status.facts.capacity)
     });
-    let Obstacles { obtainable, most_on_a_node, lowest_kept } =
-        Obstacles::on(view, nodes.map(|(node, _)| node), app, rank);
-    if spec.resources.fits(&most_on_a_node) {
-        return None;
-    }
-    let lowest = lowest_kept?;
-    let scattered = match spec.resources.fits(&obtainable) {
-        true => "the capacity that it may take is scattered over several nodes; the rest is held by",
-        false => "the capacity that it needs is held by",
+    let obstacles = Obstacles::on(view, nodes.map(|(node, _)| node), claim, spec.resources);
+    let holder = match obstacles.lowest_kept {
+        _ if obstacles.fits => return None,
+        _ if obstacles.fits_without_marks => {
+            "lower ranks that keep /dev/bellows/busy open. Raise `min` or `priority`, or add a node".to_owned()
+        }
+        Some(lowest) if lowest < rank => {
+            "the only replica of an app that it calls. Add a node, or lower `resources`".to_owned()
+        }
+        Some(lowest) => {
+            let remedy = remedy(claim, lowest);
+            format!("replicas of the same or a higher rank; the lowest of them ranks as {lowest}. {remedy}")
+        }
+        None if obstacles.has_own_replicas => "its own replicas. Add a node, or lower `resources`".to_owned(),
+        None => return None,
     };
-    let remedy = match (rank, lowest) {
-        (Rank::Surplus, _) if is_trial => "Its test replicas have failed, so it takes only free capacity",
+    Some(match spec.resources.fits(&obstacles.obtainable) {
+        true => format!("the capacity that it may take is scattered over several nodes; the rest is held by {holder}"),
+        false => format!("the capacity that it needs is held by {holder}"),
+    })
+}
+
+fn remedy(claim: Claim, lowest_kept: Rank) -> &'static str {
+    match (claim.rank, lowest_kept) {
+        (Rank::Surplus, _) if claim.is_trial => "Its test replicas have failed, so it takes only free capacity",
         (Rank::Surplus, _) => "It takes only free capacity",
         (_, Rank::Needed { tier: Tier::Resting, .. }) => "Such a replica is surplus 30 s after its last use",
-        (Rank::Needed { priority, .. }, _) if lowest < (Rank::Needed { priority, tier: Tier::Base }) => {
+        (Rank::Needed { priority, .. }, lowest) if lowest < (Rank::Needed { priority, tier: Tier::Base }) => {
             "Add a node, or raise `min` or `priority`"
         }
         _ => "Add a node, lower `resources`, or raise `priority`",
-    };
-    Some(format!("{scattered} replicas of the same or a higher rank; the lowest of them ranks as {lowest}. {remedy}"))
+    }
 }
 
 /// Returns one fact for each booking on a node, and one if CPU is borrowed there.

@@ -328,7 +328,7 @@ fn other_replicas_are_preempted_beside_kept_room() {
 }
 
 #[test]
-fn of_two_apps_that_keep_the_same_room_one_starts() {
+fn a_further_replica_is_evicted_before_the_booking_for_a_last_one() {
     let mut cluster = cluster();
     cluster.request(apply(app("db", 1)));
     cluster.request(apply(app("web", 1)));
@@ -337,7 +337,7 @@ fn of_two_apps_that_keep_the_same_room_one_starts() {
     cluster.run(Millis(500));
     cluster.request(apply(AppSpec { priority: 5, ..app("first", 1) }));
     cluster.run(Millis(8_000));
-    assert_eq!(cluster.running(cluster.app("db")).len() + cluster.running(cluster.app("web")).len(), 1);
+    assert_eq!(["db", "web", "first"].map(|name| cluster.running(cluster.app(name)).len()), [1, 1, 1]);
 }
 
 #[test]

@@ -138,6 +138,41 @@ fn a_failing_revision_evicts_for_three_test_replicas_and_then_says_why_it_waits(
 }
 
 #[test]
+fn a_failed_test_replica_keeps_the_capacity_of_the_replica_that_it_replaced() {
+    let mut cluster = cluster_with_room_for(2);
+    cluster.request(apply(app("web", 2)));
+    cluster.run(Millis(10_000));
+    cluster.request(apply(app("waiting", 1)));
+    cluster.request(apply(AppSpec { image: "two".to_owned(), ..app("web", 2) }));
+    cluster.run(Millis(2_000));
+    let agent = cluster.agents.entry(NODE).or_default();
+    let trial = agent.replicas.values_mut().find(|one| one.report.digest == digest("two")).expect("it has started");
+    (trial.report.attempt, trial.report.ready, trial.ready_at) = (2, false, None);
+    cluster.run(Millis(10_000));
+
+    cluster.request(apply(AppSpec { image: "three".to_owned(), ..app("web", 2) }));
+    cluster.run(Millis(30_000));
+    assert_eq!(counts(&cluster, ["web", "waiting"].map(|name| cluster.app(name))), [2, 0]);
+    assert!(cluster.events.iter().any(|event| event.reason.code == "rollout_done"));
+}
+
+#[test]
+fn explain_names_work_that_an_equal_may_not_abort() {
+    for (is_marked, expected) in [(true, "keep /dev/bellows/busy open"), (false, "Their work is aborted only for")] {
+        let mut cluster = cluster_with_room_for(2);
+        hungry(&mut cluster, "busy", 500);
+        cluster.set_in_flight(1, |_| true);
+        cluster.agents.entry(NODE).or_default().replicas.values_mut().for_each(|one| one.report.busy_mark = is_marked);
+        cluster.run(Millis(2_000));
+        let web = declare(&mut cluster, "web", |_| {});
+        cluster.hold(NODE, web, 1, 1);
+        cluster.run(Millis(8_000));
+        let text = explained(&cluster, web);
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[test]
 fn explain_names_the_outages_that_the_rules_leave() {
     let mut cluster = cluster_with_room_for(2);
     cluster.join("n2", sized(1_000), Default::default());

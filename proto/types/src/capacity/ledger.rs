@@ -74,7 +74,8 @@ impl Ledger {
     }
 }
 
-/// Returns the offers that make up for a shortage, or `None` if all of them do not. They must be sorted, cheapest first.
+/// Returns the offers that make up for a shortage, or `None` if all of them do not. They must be sorted, cheapest
+/// first.
 ///
 /// It takes the cheapest ones until they are enough. Then it spares those that the later, larger ones make unnecessary.
 pub fn choose<T>(
@@ -143,12 +144,10 @@ mod tests {
 
     #[test]
     fn the_cheapest_offers_are_chosen_and_unnecessary_ones_spared() {
-        // The shortage, the offers, and the chosen ones.
-        let cases: [(u64, &[u64], Option<&[u64]>); 4] =
-            [(0, &[1], Some(&[])), (3, &[1, 2, 9], Some(&[1, 2])), (9, &[1, 2, 8], Some(&[1, 8])), (4, &[1, 2], None)];
-        for (shortage, offers, expected) in cases {
-            let chosen = choose(memory(shortage), offers.iter().copied(), |size| memory(*size));
-            assert_eq!(chosen.as_deref(), expected, "{shortage} of {offers:?}");
-        }
+        let chosen = |shortage, offers: &[u64]| choose(memory(shortage), offers.to_vec(), |size| memory(*size));
+        assert_eq!(chosen(0, &[1]), Some(vec![]));
+        assert_eq!(chosen(3, &[1, 2, 9]), Some(vec![1, 2]));
+        assert_eq!(chosen(9, &[1, 2, 8]), Some(vec![1, 8]));
+        assert_eq!(chosen(4, &[1, 2]), None);
     }
 }

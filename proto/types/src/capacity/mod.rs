@@ -1,4 +1,5 @@
-//! What the leader and the agents share to decide who gets scarce capacity. `docs/design/full-cluster.md` has the rules.
+//! What the leader and the agents share to decide who gets scarce capacity. `docs/design/full-cluster.md` has the
+//! rules.
 
 mod booking;
 mod ledger;

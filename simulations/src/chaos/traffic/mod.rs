@@ -118,6 +118,8 @@ pub(crate) struct TrafficWorkload {
     calm_since: u64,
     /// When the leader last retired a replica for the capacity of another one.
     evicted_at: u64,
+    /// See `RunningProgram::retired`. The process of such a replica may start before the order arrives.
+    stopped_before_start: BTreeMap<bellows_types::ReplicaId, (u64, String)>,
     capacity: capacity::CapacityWorkload,
     replay: Option<replay::ReplayProgress>,
 }
@@ -144,6 +146,7 @@ impl TrafficWorkload {
             drained: None,
             calm_since: 0,
             evicted_at: 0,
+            stopped_before_start: BTreeMap::new(),
             capacity: Default::default(),
             replay: None,
         }

@@ -157,6 +157,19 @@ fn at_zero_replicas_a_request_is_held_until_one_is_ready() {
 }
 
 #[test]
+fn a_caller_is_reported_for_a_second_or_while_its_call_is_queued() {
+    for (replicas, expected) in [(1, vec![]), (0, vec![AppId(7)])] {
+        let mut app = app(policy(9), replicas);
+        app.note_caller(at(0), AppId(7));
+        arrive(&mut app, 0);
+        arrive(&mut app, 500);
+        assert_eq!(app.demand().callers, [AppId(7)]);
+        arrive(&mut app, 3_000);
+        assert_eq!(app.demand().callers, expected);
+    }
+}
+
+#[test]
 fn the_queue_is_limited_in_number_bytes_and_time() {
     let hold = HoldLimits { requests: 2, bytes: Bytes(250), time: Millis(50), ..HoldLimits::default() };
     let mut app = app(TrafficPolicy { hold, ..TrafficPolicy::default() }, 0);

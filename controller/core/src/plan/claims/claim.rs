@@ -1,13 +1,17 @@
 //! An app's next replica that has neither a node nor a booking that will be met in time.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use bellows_types::capacity::{LATE_AFTER, Rank, Share};
 use bellows_types::{AppId, Resources, Timestamp};
 
+use super::offers::{Cost, Offer};
+use crate::autoscale::callers::{callees_of, callers_of};
 use crate::capacity::ledger::NodeLedger;
 use crate::capacity::ranks::AppRanks;
 use crate::context::ClusterView;
+use crate::plan::start::may_start_on_borrowed_cpu;
 use crate::state::app::AppStatus;
 use crate::state::bookings::{BookingId, BookingPurpose};
 
@@ -35,6 +39,22 @@ impl Claim {
     pub fn replaces(&self, view: &ClusterView<'_>, id: BookingId) -> bool {
         let own = view.state.bookings.get(id).filter(|booking| booking.app == self.app);
         own.is_some_and(|own| own.purpose == BookingPurpose::Volume) || self.overdue.is_some_and(|one| one.id == id)
+    }
+
+    /// Returns the callers of a first replica's app, and the callees of a further replica's app.
+    pub fn chain(&self, view: &ClusterView<'_>) -> BTreeSet<AppId> {
+        if self.is_first { callers_of(view, self.app) } else { callees_of(view, self.app) }
+    }
+
+    /// Compares the ranks. Further replicas of a caller are useless without its callee, so they rank below the callee's
+    /// first replica while that is not surplus.
+    pub fn outranks(&self, offer: &Offer, chain: &BTreeSet<AppId>) -> bool {
+        let Cost { rank, is_last, .. } = offer.cost;
+        match (chain.contains(&offer.app), self.is_first, is_last) {
+            (true, true, false) => rank <= self.rank,
+            (true, false, true) => rank == Rank::Surplus && rank < self.rank,
+            _ => rank < self.rank,
+        }
     }
 }
 
@@ -66,8 +86,9 @@ impl AppClaims {
         for (id, booking) in view.state.bookings.of_app(app).filter(|(_, one)| one.purpose != BookingPurpose::Volume) {
             let Share { pledged, missing, .. } = NodeLedger::of(view, id.node).shares[&id];
             let has_sources = pledged != Resources::default();
+            let is_short = missing != Resources::default() && !may_start_on_borrowed_cpu(view, app, id.node, missing);
             // The app has been planned since the booking was made, so it would have started if it could.
-            let is_stuck = missing != Resources::default() || (!has_sources && booking.since < view.now);
+            let is_stuck = is_short || (!has_sources && booking.since < view.now);
             let is_late = has_sources && view.now >= booking.since + LATE_AFTER;
             if is_stuck || is_late {
                 claims.overdue.push(OverdueBooking { id, is_late, retries: booking.retries });

@@ -1,13 +1,12 @@
 //! Books capacity for a claim, and retires the replicas that hold it.
 
-use bellows_types::capacity::Rank;
 use bellows_types::reason::{ROOM, Reason};
 use bellows_types::{AppId, ReplicaId};
 
 use super::claim::{Claim, OverdueBooking};
 use super::offers::{Harm, Holder, Offer};
 use super::search::Choice;
-use crate::autoscale::callers::calls;
+use crate::autoscale::callers::callees_of;
 use crate::autoscale::evaluate::lower_wanted_to_running;
 use crate::capacity::ledger::is_leaving;
 use crate::context::{ClusterView, LeaderContext};
@@ -15,7 +14,7 @@ use crate::plan::retire::{retire, stop_now};
 use crate::plan::workers::{may_cut, uncut_deadline};
 use crate::plan::{failures, trial};
 use crate::state::bookings::{Booking, BookingId, BookingPurpose};
-use crate::state::replica::{ReplicaRole, ReplicaSlot, RetirementCause};
+use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 
 pub fn book(ctx: &mut LeaderContext<'_>, claim: Claim, choice: Choice) {
     let mut sources: Vec<ReplicaId> = Vec::new();
@@ -31,7 +30,8 @@ pub fn book(ctx: &mut LeaderContext<'_>, claim: Claim, choice: Choice) {
         ctx.state.to_plan.insert(offer.app);
     }
 
-    // A late booking keeps its slow sources beside the new ones, so that the replica starts when enough of either have left.
+    // A late booking keeps its slow sources beside the new ones, so that the replica starts when enough of either have
+    // left.
     let mut size = choice.size;
     let late = claim.overdue.filter(|overdue| overdue.is_late && overdue.id.node == choice.node);
     for source in late.and_then(|late| ctx.state.bookings.get(late.id)).into_iter().flat_map(|late| &late.sources) {
@@ -58,7 +58,13 @@ fn evict(ctx: &mut LeaderContext<'_>, claim: Claim, offer: &Offer, slot: Replica
     let (view, replica) = (ctx.view(), ctx.state.replicas.at(slot));
     let (node, role, is_standby) = (replica.node, replica.role, replica.is_standby());
     let claimant = name_for(&view, claim.app, offer.app);
-    let own_rank = if is_standby { "is in standby".to_owned() } else { format!("ranks as {}", offer.cost.rank) };
+    let is_failed_trial = role == ReplicaRole::Trial && offer.cost.harm == Harm::Unused;
+    let own_rank = match offer.cost.rank {
+        _ if is_standby => "is in standby".to_owned(),
+        _ if is_failed_trial => "has not passed its test".to_owned(),
+        rank if rank == claim.rank => "is a further replica of an app that calls it".to_owned(),
+        rank => format!("ranks as {rank}"),
+    };
     let text =
         format!("{claimant} needs its capacity for a replica that ranks as {}, and this one {own_rank}", claim.rank);
 
@@ -75,7 +81,7 @@ fn evict(ctx: &mut LeaderContext<'_>, claim: Claim, offer: &Offer, slot: Replica
     if let Some(status) = ctx.state.apps.get_mut(&offer.app).filter(|_| role == ReplicaRole::Trial) {
         status.trial.replaces_one = false;
     }
-    if role == ReplicaRole::Trial && offer.cost.rank == Rank::Surplus {
+    if is_failed_trial {
         // The next test replica waits for a back-off, as after a crash.
         failures::note_crash(ctx, offer.app, node, role);
     } else if (offer.cost.rank.is_unused() || !is_working) && !is_standby {
@@ -92,21 +98,27 @@ fn name_for(view: &ClusterView<'_>, app: AppId, reader: AppId) -> String {
     }
 }
 
-/// Returns the sources of a late booking whose requests get no answers, and whose apps call the booking's app.
+/// Returns the sources of a late booking whose requests probably wait for the booking's app.
 pub fn stalled_callers(view: &ClusterView<'_>, overdue: OverdueBooking) -> Vec<ReplicaSlot> {
     let Some(booking) = view.state.bookings.get(overdue.id).filter(|_| overdue.is_late) else { return Vec::new() };
-    let is_at_zero = view.state.apps.get(&booking.app).is_some_and(|status| status.counts.staying() == 0);
-    let is_stalled_caller = |app: AppId| {
-        is_at_zero
-            && view.state.apps.get(&app).is_some_and(|status| status.requests.is_stalled(view.now))
-            && calls(view, app, booking.app)
+    let Some(callee) = view.state.apps.get(&booking.app) else { return Vec::new() };
+    if callee.counts.staying() > 0 || callee.requests.held + callee.requests.unanswered() == 0 {
+        return Vec::new();
+    }
+
+    // A retiring replica gets no new requests, so its open ones are older than its retirement.
+    let is_stalled = |replica: &Replica| {
+        let caller = view.state.apps.get(&replica.app).zip(replica.retirement.as_ref());
+        caller.is_some_and(|(status, retirement)| status.requests.is_unusually_long(view.now, retirement.since))
     };
-    let sources = booking.sources.iter().filter_map(|id| view.state.replicas.find(*id));
     let is_cut = |slot: &ReplicaSlot| {
         let replica = view.state.replicas.at(*slot);
-        !replica.is_stopping() && !replica.observed.busy_mark && is_stalled_caller(replica.app)
+        !replica.is_stopping()
+            && !replica.observed.busy_mark
+            && is_stalled(replica)
+            && callees_of(view, replica.app).contains(&booking.app)
     };
-    sources.filter(is_cut).collect()
+    booking.sources.iter().filter_map(|id| view.state.replicas.find(*id)).filter(is_cut).collect()
 }
 
 /// Stops stalled callers, and lets the booking wait for them anew.

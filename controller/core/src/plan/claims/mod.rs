@@ -5,6 +5,7 @@
 
 mod claim;
 mod evict;
+mod obstacles;
 mod offers;
 mod search;
 
@@ -21,9 +22,8 @@ use crate::placement::filters::lacks_only_room;
 use crate::placement::measured::placed_spec;
 use crate::placement::succession::beside_predecessor;
 use crate::state::bookings::BookingId;
-pub use claim::AppClaims;
-use claim::Claim;
-pub use offers::Obstacles;
+pub use claim::{AppClaims, Claim};
+pub use obstacles::Obstacles;
 use search::{Choice, Need, Search};
 
 /// The passes visit this many apps, nodes and replicas in each tick, on average.
@@ -178,7 +178,9 @@ fn find(ctx: &mut LeaderContext<'_>, search: &mut Search, claim: Claim) -> Optio
     with_request(ctx, app, spec, claim.is_trial, |view, request, class| {
         let suits = |node| lacks_only_room(view, node, request, &class.class) && has_place(view, claim, node, spec);
         let home = view.model.volume_node(spec);
-        let need = Need { claim, size: spec.resources, borrows_cpu: false, home, suits: &suits };
+        let chain = &claim.chain(view);
+        search.count_chain(view, chain);
+        let need = Need { claim, size: spec.resources, borrows_cpu: false, home, chain, suits: &suits };
         let found = (class.class.eligible() > 0).then(|| search.find(view, &need))?;
         if found.is_some() || !claim.is_first || !may_borrow_cpu(view, app) || spec.resources.cpu == CpuMilli(0) {
             return found;
@@ -201,7 +203,8 @@ fn has_place(view: &ClusterView<'_>, claim: Claim, node: NodeId, spec: &AppSpec)
     })
 }
 
-/// A booking that nothing is being freed for must not block other apps. It gets a moment, in which an app may fall idle.
+/// A booking that nothing is being freed for must not block other apps. It gets a moment, in which an app may fall
+/// idle.
 fn cancel_if_hopeless(ctx: &mut LeaderContext<'_>, id: BookingId) {
     let Some(booking) = ctx.state.bookings.get(id) else { return };
     let share = NodeLedger::of(&ctx.view(), id.node).shares[&id];

@@ -12,6 +12,7 @@ use crate::capacity::ranks::{AppRanks, is_start_hopeless};
 use crate::context::ClusterView;
 use crate::plan::retire::is_retirable;
 use crate::plan::victims::{spread_domain, spread_of};
+use crate::plan::workers::may_cut;
 use crate::rules::RetirementCost;
 use crate::state::app::AppStatus;
 use crate::state::bookings::{BookingId, BookingPurpose};
@@ -36,8 +37,8 @@ pub struct Cost {
     pub harm: Harm,
     /// Only a higher rank may take the capacity.
     pub rank: Rank,
-    /// Its app has no other replica, or can start on no other node.
-    is_last: bool,
+    /// Its app has no other replica.
+    pub is_last: bool,
     has_volume: bool,
     /// The replicas of its app in its zone, if the app has a spread. For a standby replica, the memory that it frees.
     benefit: Reverse<u64>,
@@ -125,17 +126,18 @@ impl OfferCache {
             let Some(booking) = view.state.bookings.get(*id) else { continue };
             let (app, ranks) = (booking.app, self.ranks(view, booking.app));
             let Some(status) = view.state.apps.get(&app) else { continue };
-            let rank = match booking.purpose {
-                BookingPurpose::Volume => Rank::Needed { priority: ranks.first_priority, tier: Tier::Base },
-                BookingPurpose::Trial => ranks.of_trial(status),
+            let (rank, is_last) = match booking.purpose {
+                BookingPurpose::Volume => (Rank::Needed { priority: ranks.first_priority, tier: Tier::Base }, true),
+                BookingPurpose::Trial => (ranks.of_trial(status), false),
                 BookingPurpose::Replica => {
                     let last = || status.counts.staying() + view.state.bookings.replicas_of(app);
                     let position = *positions.entry(app).and_modify(|position| *position -= 1).or_insert_with(last);
                     // A booking beyond the wanted count completes another one, or comes from an earlier leader.
-                    ranks.at(position.min(view.wanted(app)))
+                    let position = position.min(view.wanted(app));
+                    (ranks.at(position), position <= 1)
                 }
             };
-            let cost = Cost::new(if rank.is_unused() { Harm::Unused } else { Harm::Working }, rank);
+            let cost = Cost { is_last, ..Cost::new(if rank.is_unused() { Harm::Unused } else { Harm::Working }, rank) };
             offers.push(Offer { cost, app, holder: Holder::Booking(*id), amount: share.held + share.pledged });
         }
         offers
@@ -145,9 +147,11 @@ impl OfferCache {
         let ranks = self.ranks(view, replica.app);
         // Capacity that is about to go to the app's next replica has the rank of that one.
         let next_if = |is_needed| if is_needed { ranks.at(status.counts.staying() + 1) } else { Rank::Surplus };
+        let is_short = view.needed(replica.app) > status.counts.current;
         if is_leaving(replica) {
             let harm = if is_slow_to_leave(view, replica) { Harm::LeavingSlowly } else { Harm::Leaving };
-            return Cost::new(harm, next_if(view.needed(replica.app) > status.counts.current));
+            let rank = next_if(is_short);
+            return Cost { is_last: rank != Rank::Surplus && status.counts.staying() == 0, ..Cost::new(harm, rank) };
         }
         let work = Some((view.rules.retirement_cost)(replica));
         let newest = Reverse(Some(replica.id));
@@ -163,14 +167,15 @@ impl OfferCache {
             };
         }
 
-        let rank = match replica.role {
-            ReplicaRole::Current | ReplicaRole::Outdated => ranks.at(position),
+        let (rank, is_unused) = match replica.role {
+            ReplicaRole::Current | ReplicaRole::Outdated => (ranks.at(position), ranks.is_unused(position)),
             ReplicaRole::Trial if replica.observed.ready || !is_start_hopeless(view, status, replica) => {
-                ranks.of_trial(status)
+                let rank = ranks.of_trial(status);
+                (rank.max(next_if(status.trial.replaces_one)), rank.is_unused())
             }
-            ReplicaRole::Trial | ReplicaRole::AbandonedTrial => Rank::Surplus,
+            // It may hold the capacity of a working replica, which its app needs back.
+            ReplicaRole::Trial | ReplicaRole::AbandonedTrial => (next_if(is_short), true),
         };
-        let is_unused = if replica.role.gets_requests() { ranks.is_unused(position) } else { rank.is_unused() };
         // Parking a replica ends its requests, but not the work that it does by itself.
         let works_by_itself = replica.observed.busy_mark
             || (replica.observed.ready && replica.observed.activity == Activity::Busy { requests: 0 });
@@ -208,30 +213,10 @@ impl Cost {
     }
 }
 
-/// What a replica of some rank can get on a set of nodes, and what is in its way.
-#[derive(Default)]
-pub struct Obstacles {
-    /// Free, or held by lower ranks.
-    pub obtainable: Resources,
-    pub most_on_a_node: Resources,
-    /// The lowest rank of another app that keeps its capacity.
-    pub lowest_kept: Option<Rank>,
-}
-
-impl Obstacles {
-    pub fn on(view: &ClusterView<'_>, nodes: impl Iterator<Item = NodeId>, app: AppId, rank: Rank) -> Self {
-        let (mut found, mut cache) = (Self::default(), OfferCache::default());
-        for node in nodes {
-            let ledger = NodeLedger::of(view, node);
-            let others = cache.offers(view, node, &ledger).into_iter().filter(|offer| offer.app != app);
-            let (lower, kept): (Vec<Offer>, Vec<Offer>) = others.partition(|offer| offer.cost.rank < rank);
-            let here = lower.iter().fold(ledger.rest.free(), |sum, offer| sum + offer.amount);
-            found.obtainable += here;
-            if here.memory > found.most_on_a_node.memory {
-                found.most_on_a_node = here;
-            }
-            found.lowest_kept = kept.iter().map(|offer| offer.cost.rank).chain(found.lowest_kept).min();
-        }
-        found
+impl Offer {
+    /// Returns whether its replica holds the busy mark, and the app may not cut that work.
+    pub fn is_marked_against(&self, view: &ClusterView<'_>, app: AppId) -> bool {
+        matches!(self.holder, Holder::Replica(slot) if view.state.replicas.at(slot).observed.busy_mark)
+            && !may_cut(view, app, self.app)
     }
 }

@@ -11,7 +11,6 @@ use super::offers::{Cost, Harm, Holder, Offer, OfferCache, is_slow_to_leave};
 use crate::capacity::ledger::NodeLedger;
 use crate::context::ClusterView;
 use crate::placement::measured::has_outgrown_node;
-use crate::plan::workers::may_cut;
 use crate::state::bookings::BookingPurpose;
 use crate::state::replica::{Replica, ReplicaRole};
 
@@ -28,6 +27,8 @@ pub struct Need<'a> {
     pub borrows_cpu: bool,
     /// The node of its volumes.
     pub home: Option<NodeId>,
+    /// See [`Claim::chain`].
+    pub chain: &'a BTreeSet<AppId>,
     /// Returns whether a node would take the replica if it had capacity.
     pub suits: &'a dyn Fn(NodeId) -> bool,
 }
@@ -101,6 +102,13 @@ impl Search {
         self.work += view.state.node_count() as u64;
     }
 
+    /// Counts the work of finding the chain of a claim.
+    pub fn count_chain(&mut self, view: &ClusterView<'_>, chain: &BTreeSet<AppId>) {
+        if !chain.is_empty() {
+            self.work += view.state.in_calls.len() as u64;
+        }
+    }
+
     fn add(&mut self, view: &ClusterView<'_>, node: NodeId, highest: Rank) {
         let ledger = NodeLedger::of(view, node);
         let mut offers = self.cache.offers(view, node, &ledger);
@@ -159,7 +167,7 @@ impl Search {
             Harm::LeavingSlowly => is_late,
             harm => harm == Harm::Standby && is_slow(offer),
         };
-        offers.retain(|offer| may_take(view, claim, offer, standby) && !is_no_sooner(offer));
+        offers.retain(|offer| may_take(view, need, offer, standby) && !is_no_sooner(offer));
         offers.sort_by_key(is_slow);
         let taken = choose(ledger.rest.shortage(size), offers, |offer| offer.amount)?;
 
@@ -182,12 +190,23 @@ impl Need<'_> {
     }
 }
 
-/// Returns the nodes where the app has capacity that other claims cannot get, which the bounds of a search leave out.
+/// Returns the nodes with capacity that only this claim can get, which the bounds of a search leave out.
 fn own_nodes(view: &ClusterView<'_>, need: &Need<'_>) -> BTreeSet<NodeId> {
-    let status = view.state.apps.get(&need.claim.app);
-    let ids = status.into_iter().flat_map(|status| status.standby.replicas.iter().chain(&status.retiring));
-    let of_replicas = ids.take(MAX_COMPARED).filter_map(|id| Some(view.state.replicas.get(*id)?.node));
-    of_replicas.chain(need.home).chain(need.claim.overdue.map(|overdue| overdue.id.node)).collect()
+    let Claim { app, is_first, overdue, .. } = need.claim;
+    let Some(status) = view.state.apps.get(&app) else { return BTreeSet::new() };
+    let ids = status.standby.replicas.iter().chain(&status.retiring);
+    let mut nodes: BTreeSet<NodeId> =
+        ids.take(MAX_COMPARED).filter_map(|id| Some(view.state.replicas.get(*id)?.node)).collect();
+    nodes.extend(need.home.into_iter().chain(overdue.map(|overdue| overdue.id.node)));
+    if status.counts.trial > 0 {
+        let trials = view.replicas_of(app).filter(|(_, replica)| replica.role == ReplicaRole::Trial);
+        nodes.extend(trials.map(|(_, replica)| replica.node));
+    }
+
+    let callers = need.chain.iter().filter(|_| is_first).filter_map(|caller| view.state.apps.get(caller));
+    let of_callers = callers.filter(|caller| caller.counts.staying() > 1).flat_map(|caller| caller.per_node.keys());
+    nodes.extend(of_callers.filter(|node| (need.suits)(**node)).take(MAX_COMPARED));
+    nodes
 }
 
 /// Returns the standby replica on a node that can serve the claim, unless the app has booked a wake there already.
@@ -224,18 +243,21 @@ fn size_of_wake(replica: &Replica, ledger: &NodeLedger) -> Option<Resources> {
     }
 }
 
-fn may_take(view: &ClusterView<'_>, claim: &Claim, offer: &Offer, to_wake: Option<&Replica>) -> bool {
-    let is_own = offer.app == claim.app;
-    let is_lower = offer.cost.rank < claim.rank && (claim.may_disturb || offer.cost.harm != Harm::Working);
-    match offer.holder {
-        Holder::Leaving(_) => is_own || is_lower,
-        Holder::Booking(_) => !is_own && is_lower,
+fn may_take(view: &ClusterView<'_>, need: &Need<'_>, offer: &Offer, to_wake: Option<&Replica>) -> bool {
+    let claim = &need.claim;
+    let is_lower = claim.outranks(offer, need.chain) && (claim.may_disturb || offer.cost.harm != Harm::Working);
+    let is_allowed = match offer.holder {
+        _ if offer.app != claim.app => is_lower,
+        Holder::Leaving(_) => true,
+        Holder::Booking(_) => false,
         Holder::Replica(slot) => {
             let replica = view.state.replicas.at(slot);
-            let is_spare = replica.is_standby() || replica.role == ReplicaRole::Trial;
-            is_lower
-                && (!is_own || (is_spare && to_wake.is_none_or(|woken| woken.id != replica.id)))
-                && (!replica.observed.busy_mark || may_cut(view, claim.app, offer.app))
+            match replica.role {
+                _ if replica.is_standby() => is_lower && to_wake.is_none_or(|woken| woken.id != replica.id),
+                ReplicaRole::Trial => is_lower || offer.cost.harm == Harm::Unused,
+                _ => false,
+            }
         }
-    }
+    };
+    is_allowed && !offer.is_marked_against(view, claim.app)
 }

@@ -1,7 +1,8 @@
 //! Moves replicas to repair a `spread`, to relieve nodes that stay overloaded, and to use nodes that are nearly empty.
 //!
 //! A move starts the replacement on a chosen node, and makes the old replica outdated. The app's plan then retires it when the
-//! replacement is ready. `projection` checks and adds up the moves of one round; `shortages`, `spread` and `load` find them.
+//! replacement is ready. `projection` checks and adds up the moves of one round; `shortages`, `spread` and `load` find
+//! them.
 
 mod load;
 mod projection;

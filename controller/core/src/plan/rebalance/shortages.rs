@@ -1,4 +1,5 @@
-//! Finds the moves away from a node that lacks capacity: for an app whose volumes are there, or because CPU is borrowed.
+//! Finds the moves away from a node that lacks capacity: for an app whose volumes are there, or because CPU is
+//! borrowed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -108,7 +109,8 @@ fn replicas_that_free(
     (lacking == Default::default()).then_some(slots)
 }
 
-/// Returns whether another node has room for the replica beside `taken`, and adds it there. Or whether a pool could add a node.
+/// Returns whether another node has room for the replica beside `taken`, and adds it there. Or whether a pool could add
+/// a node.
 fn take_other_place(
     projection: &mut Projection<'_>,
     replica: &Replica,

@@ -107,7 +107,9 @@ fn database(random: &mut RandomStream) -> SimulatedApp {
 fn web_app(index: AppIndex, work: WorkKind, random: &mut RandomStream) -> SimulatedApp {
     let target = one_of(random, &[1, 1, 2]);
     let mut spec = base_spec(index, one_of(random, &[100, 200, 200, 400]));
-    let (min, max) = (one_of(random, &[0, 0, 0, 0, 1]), one_of(random, &[1, 5, 20]));
+    // The base replicas of a caller can keep its callee out.
+    let min = one_of(random, if work == WorkKind::Requests { &[0, 0, 0, 0, 1] } else { &[0, 0, 0, 1, 3] });
+    let max = one_of(random, &[1, 5, 20]).max(min);
     spec.scale = autoscaling(min as u32, max as u32, ScalingPolicy::Concurrency { target: target as u32 }, random);
     spec.traffic.target = Some(target as u32);
     spec.traffic.limit = random.permille(400).then_some(2 * target as u32);

@@ -1,7 +1,8 @@
 //! The workload for clusters that are too small. It draws traffic, priorities, metrics, volumes, standby, hanging
 //! starts, call chains, quotas, pools and all faults together.
 //!
-//! After the faults the demand stays constant for a while, and the cluster must come to rest. `checks::capacity` judges.
+//! After the faults the demand stays constant for a while, and the cluster must come to rest. `checks::capacity`
+//! judges.
 
 mod apps;
 mod metrics;
@@ -69,7 +70,7 @@ impl Simulation {
                 _ => (replicas + 1) * app.concurrency_target().unwrap_or(1).min(2),
             };
             if let Scale::Auto(bounds) = &mut app.spec.scale {
-                bounds.max = bounds.max.min(replicas.max(1));
+                bounds.max = bounds.max.min(replicas.max(1)).max(bounds.min);
                 bounds.standby.replicas = bounds.standby.replicas.min(bounds.max);
                 bounds.spare = bounds.spare.min(bounds.max);
                 app.record.was_changed = true;

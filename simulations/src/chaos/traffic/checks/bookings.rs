@@ -14,7 +14,8 @@ use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::AppIndex;
 use crate::chaos::traffic::programs::RunningProgram;
 
-/// From the end of the last source: a report, an order, an image pull and a launch. A wake may ask again after a second.
+/// From the end of the last source: a report, an order, an image pull and a launch. A wake may ask again after a
+/// second.
 const START_MS: u64 = 3_000;
 /// The leader knows of a request within this time.
 pub(super) const DEMAND_MS: u64 = 500;
@@ -118,10 +119,17 @@ impl Simulation {
         }
     }
 
+    /// Returns whether an app calls one that has no replica in service. That one outranks its further replicas.
+    fn calls_app_at_zero(&self, caller: AppIndex) -> bool {
+        let is_at_zero = |app| self.traffic.programs_of(app).all(|(_, one)| one.retired.is_some());
+        (0..caller).any(|callee| self.callers_of(callee).contains(&caller) && is_at_zero(callee))
+    }
+
     fn check_victim_kept_its_rights(&mut self, index: AppIndex, claimant: AppIndex) {
         let app = &self.traffic.apps[index];
         let (own, other) = (app.spec.priority, self.highest_priority_of_callers(claimant));
-        // The operator's last change may not have been committed yet, and the messages about a wake may be on their way.
+        // The operator's last change may not have been committed yet, and the messages about a wake may be on their
+        // way.
         if own < other
             || app.record.last_wake.max(app.record.capacity.wake_ordered_at).is_some_and(|at| self.now < at + DEMAND_MS)
             || index == claimant
@@ -140,7 +148,9 @@ impl Simulation {
         let is_short = has_lasted(app.record.capacity.held_since) && app.concurrency_target().is_some();
         let is_recent = |at: &u64| has_lasted(Some(*at)) && self.now < at + RESTING_MS && self.is_calm_since(*at);
         let was_resting = left == 0 && app.record.arrivals.iter().any(is_recent);
-        let holds = left >= app.min().max(is_in_use.into()) && (own == other || !(is_short || was_resting));
+        let base = app.min().max(is_in_use.into());
+        let base = if self.calls_app_at_zero(index) { base.min(1) } else { base };
+        let holds = left >= base && (own == other || !(is_short || was_resting));
         let name = self.traffic.apps[claimant].spec.name.clone();
         self.require_of_app(holds, 65, index, || {
             format!("with priority {own} it is left with {left} replicas by {name} ({other})")

@@ -1,4 +1,5 @@
-//! Checks that a first replica gets the capacity that it may take, and that a cluster with constant demand comes to rest.
+//! Checks that a first replica gets the capacity that it may take, and that a cluster with constant demand comes to
+//! rest.
 //!
 //! They rank replicas by what clients and programs do. Where the leader may see that differently, the replica stays.
 
@@ -13,6 +14,7 @@ use crate::chaos::traffic::AppIndex;
 use crate::chaos::traffic::apps::WorkKind;
 use crate::chaos::traffic::capacity::{LONGEST_UNREST_MS, QUOTA_TENANT, REST_MS, has_quota, quota};
 use crate::chaos::traffic::programs::RunningProgram;
+use crate::chaos::traffic::requests::{OpenRequest, RequestSender};
 
 const BOOKED_WITHIN_MS: u64 = 5_000;
 /// An app is in use for at least a second after its last request, and a rate of requests is measured over two.
@@ -96,7 +98,8 @@ impl Simulation {
         self.traffic.calm_since < time && self.is_calm()
     }
 
-    fn callers_of(&self, callee: AppIndex) -> Vec<AppIndex> {
+    /// Includes the app itself.
+    pub(super) fn callers_of(&self, callee: AppIndex) -> Vec<AppIndex> {
         // A caller always has a higher index than its callee.
         let mut chain = vec![callee];
         for (index, app) in self.traffic.apps.iter().enumerate() {
@@ -166,7 +169,7 @@ impl Simulation {
     /// Returns whether borrowing CPU on a server would take what a higher priority has booked.
     pub(super) fn awaits_cpu_for_higher_priority(&self, server: ServerIndex, index: AppIndex) -> bool {
         let mut others = self.servers[server].bookings.iter().filter_map(|booking| self.app_index(booking.app));
-        others.any(|other| self.traffic.apps[other].spec.priority > self.traffic.apps[index].spec.priority)
+        others.any(|other| self.highest_priority_of_callers(other) > self.traffic.apps[index].spec.priority)
     }
 
     /// Only memory counts, because a first replica borrows CPU.
@@ -227,7 +230,19 @@ impl Simulation {
             true => is_unused_for(RESTING_MS) && app.bounds().is_some_and(|bounds| bounds.spare == 0),
             false => position > 1 || is_unused_for(0),
         };
-        position > app.min() && ranks_lower && !program.program.may_hold_mark()
+        // Only a call that the leader has heard of counts.
+        let is_known_caller =
+            app.program.work == WorkKind::Calls(claimant) && self.has_held_call(program.app, claimant);
+        let yields_to_callee = is_known_caller && position > 1;
+        (yields_to_callee || (position > app.min() && ranks_lower)) && !program.program.may_hold_mark()
+    }
+
+    fn has_held_call(&self, caller: AppIndex, callee: AppIndex) -> bool {
+        let is_from_caller = |request: &OpenRequest| {
+            matches!(request.requester, RequestSender::Caller(number)
+                if self.traffic.requests.get(&number).is_some_and(|outer| outer.app == caller))
+        };
+        self.traffic.requests.values().any(|request| request.app == callee && is_from_caller(request))
     }
 
     /// Returns why the cluster has not come to rest under constant demand.

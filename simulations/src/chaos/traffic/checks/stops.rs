@@ -26,7 +26,12 @@ impl Simulation {
         let attempts = (order.replica, 0)..=(order.replica, u32::MAX);
         let is_past =
             self.traffic.programs.range(attempts.clone()).any(|(_, one)| self.is_past_drain_deadline(one.server));
-        let Some((_, running)) = self.traffic.programs.range_mut(attempts).next() else { return };
+        let Some((_, running)) = self.traffic.programs.range_mut(attempts).next() else {
+            if matches!(order.action, OrderAction::Stop { .. } | OrderAction::StopAfterJob { .. }) {
+                self.traffic.stopped_before_start.insert(order.replica, (self.now, order.reason.code.clone()));
+            }
+            return;
+        };
         running.is_past_drain_deadline |= is_past;
         match order.action {
             OrderAction::Start { .. } => {}
