@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use bellows_types::capacity::{IN_USE_FOR, RESTS_FOR, Rank, Tier};
+use bellows_types::report::StandbyState;
 use bellows_types::{AppId, AppSpec, Bytes, Millis};
 
 use crate::context::ClusterView;
@@ -104,6 +105,12 @@ impl AppRanks {
             staying => self.at(staying),
         }
     }
+}
+
+/// Returns how many replicas count as staying, although their agents still look for the capacity to wake them.
+pub fn waiting_wakes(view: &ClusterView<'_>, status: &AppStatus) -> u32 {
+    let standby = status.standby.replicas.iter().filter_map(|id| view.state.replicas.get(*id));
+    standby.map(|one| u32::from(one.standby_state() == Some(StandbyState::WaitingForRoom))).sum()
 }
 
 pub fn has_failed_trial(status: &AppStatus) -> bool {

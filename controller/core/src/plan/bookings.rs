@@ -8,7 +8,7 @@ use bellows_types::report::StandbyState;
 use bellows_types::{AppId, NodeId, Resources};
 
 use crate::capacity::ledger::{NodeLedger, has_booked, is_leaving, is_pledged};
-use crate::capacity::ranks::AppRanks;
+use crate::capacity::ranks::{AppRanks, waiting_wakes};
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::App;
 use crate::model::operations::Operation;
@@ -104,10 +104,7 @@ fn lacking(view: &ClusterView<'_>, app: AppId) -> u32 {
         return 0;
     }
     let staying = if declared.stops_first() { status.counts.current } else { status.counts.staying() };
-    // A replica counts as staying while its agent tries to wake it.
-    let standby = status.standby.replicas.iter().filter_map(|id| view.state.replicas.get(*id));
-    let waking: u32 = standby.map(|one| u32::from(one.standby_state() == Some(StandbyState::WaitingForRoom))).sum();
-    (AppRanks::of(view, app).required.min(view.wanted(app)) + waking).saturating_sub(staying)
+    (AppRanks::of(view, app).required.min(view.wanted(app)) + waiting_wakes(view, status)).saturating_sub(staying)
 }
 
 fn unneeded(view: &ClusterView<'_>, app: AppId) -> Vec<BookingId> {

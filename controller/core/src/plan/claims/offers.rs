@@ -8,7 +8,7 @@ use bellows_types::report::StandbyState;
 use bellows_types::{Activity, AppId, NodeId, ReplicaId, Resources};
 
 use crate::capacity::ledger::{NodeLedger, has_booked, is_leaving};
-use crate::capacity::ranks::{AppRanks, is_start_hopeless};
+use crate::capacity::ranks::{AppRanks, is_start_hopeless, waiting_wakes};
 use crate::context::ClusterView;
 use crate::plan::retire::is_retirable;
 use crate::plan::victims::{spread_domain, spread_of};
@@ -102,12 +102,14 @@ impl OfferCache {
             let counts = replica.counts();
             let is_ready = counts.current_ready + counts.outdated_ready > 0;
             let earlier = offered.entry((replica.app, is_ready)).or_default();
-            // Replicas that are starting, out of reach or to be replaced do not make up for one that serves.
+            // Replicas that are starting, out of reach or to be replaced do not make up for one that serves. Neither does
+            // a wake without capacity for one that starts.
             let beside = match (is_ready, counts.overloaded > 0) {
                 _ if counts.current_ready > 0 => status.counts.current_ready,
                 (true, _) => status.counts.ready(),
                 (false, true) => (status.counts.ready() + status.counts.overloaded).min(status.counts.staying()),
-                (false, false) => status.counts.staying(),
+                (false, false) if !replica.is_awake() => status.counts.staying(),
+                (false, false) => status.counts.staying().saturating_sub(waiting_wakes(view, status)),
             };
             let position = beside.saturating_sub(status.counts.silent_ready + *earlier);
             *earlier += counts.staying();

@@ -133,12 +133,13 @@ impl Simulation {
             && self.is_calm_since(self.now)
     }
 
-    /// A quota caps the wanted counts before any rank. So a first replica that waits for capacity counts too.
+    /// A quota caps the wanted counts before any rank. So base replicas that wait for capacity count too.
     pub(super) fn is_at_quota(&self, index: AppIndex) -> bool {
         let counted = |other: AppIndex| {
             let app = &self.traffic.apps[other];
-            let wants_one = other != index && (app.min() > 0 || app.record.capacity.requested_since.is_some());
-            self.traffic.programs.values().filter(|one| one.app == other).count().max(wants_one.into()) as u64
+            let base = app.min().max(app.record.capacity.requested_since.is_some().into());
+            let running = self.traffic.programs.values().filter(|one| one.app == other).count() as u64;
+            if other == index { running } else { running.max(base.into()) }
         };
         let has_tenant = |app: &AppIndex| self.traffic.apps[*app].spec.tenant == QUOTA_TENANT;
         let used = || (0..self.traffic.apps.len()).filter(has_tenant).map(counted).sum::<u64>();

@@ -1,7 +1,7 @@
 //! Checks of standby replicas that need requests.
 
 use bellows_types::report::StandbyState;
-use bellows_types::units::Resources;
+use bellows_types::units::{Bytes, Resources};
 
 use crate::chaos::event::{Attempt, ServerIndex};
 use crate::chaos::simulation::Simulation;
@@ -108,12 +108,20 @@ impl Simulation {
         stopping.fold(Resources::default(), |sum, one| sum + self.traffic.apps[one.app].spec.resources)
     }
 
+    /// Another replica with a volume keeps its memory reserved in standby, because it may write all of it when it stops.
+    fn kept_for_volumes_in_standby(&self, beside: &RunningProgram) -> Bytes {
+        let others = self.traffic.programs.values().filter(|one| one.server == beside.server && one.app != beside.app);
+        let specs = others.filter(|one| one.standby.swapped.is_some()).map(|one| &self.traffic.apps[one.app].spec);
+        specs.filter(|spec| !spec.mounts.volumes.is_empty()).fold(Bytes(0), |sum, spec| sum + spec.resources.memory)
+    }
+
     /// Counts the growth of the other standby replicas and their shutdowns, as their agent does.
     fn has_room_to_wake(&self, running: &RunningProgram) -> bool {
         let server = &self.servers[running.server];
         let (mut needed, used) = (server.runtime.reserved(), server.runtime.used(self.now));
         needed.memory = needed.memory.max(used.memory);
         needed += self.shutting_down_in_standby(running.server);
+        needed.memory += self.kept_for_volumes_in_standby(running);
         (needed + self.traffic.apps[running.app].spec.resources).fits(&server.capacity)
             && server.bookings.iter().all(|booking| Some(booking.app) == self.app_id(running.app))
     }
