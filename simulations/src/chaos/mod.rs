@@ -26,6 +26,7 @@ mod data;
 mod event;
 mod event_log;
 mod fault_injector;
+mod invariant_list;
 mod invariants;
 mod jobs;
 mod membership;
@@ -41,7 +42,8 @@ mod specs;
 mod standby;
 mod traffic;
 
-pub use invariants::{INVARIANTS, InvariantViolation};
+pub use invariant_list::INVARIANTS;
+pub use invariants::InvariantViolation;
 pub use release::{CrashTime, ReleaseEvent, ReleaseScenario, ReleaseStep};
 pub use report::{ChaosReport, SeedFailure, SeedReport};
 pub use restore::RestoreEvidence;
