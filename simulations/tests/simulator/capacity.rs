@@ -31,6 +31,15 @@ fn sixteen_seeds_keep_the_rules() {
     }
 }
 
+/// 104: a borrower was evicted again and again. 958: so was a start beside a wake without capacity.
+#[test]
+fn seeds_that_once_failed() {
+    for seed in [104, 958] {
+        let report = run(seed..seed + 1, InjectedBug::None);
+        assert!(report.holds(), "{report}");
+    }
+}
+
 #[test]
 fn each_property_finds_its_injected_bug() {
     // The search begins at a seed that has shown the bug.

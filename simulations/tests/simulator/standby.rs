@@ -34,7 +34,7 @@ fn with_requests() {
 
 #[test]
 fn on_nodes_that_are_short_of_memory() {
-    for seed in [8, 43, 89] {
+    for seed in [107, 135, 156] {
         let report = run(SimulatedWorkload::Traffic, seed..seed + 1, InjectedBug::None);
         assert!(report.holds() && report.counts.contains_key("wakes that waited for slow stops"), "{report}");
     }
@@ -43,10 +43,10 @@ fn on_nodes_that_are_short_of_memory() {
 /// 42: nodes are short of memory. 43: a replica that had just been woken counted as idle for long, and was ended.
 /// 144: `max` ends a replica on its way into standby. 147: a node is lost during a trial on a full cluster. 231: a wake crosses a start,
 /// and a drain interrupts the repair of a spread.
-/// 458: a replica was frozen with its busy mark, and never stopped.
+/// 121: a move for borrowed CPU went to an overloaded node. 458: a replica was frozen with its busy mark, and never stopped.
 #[test]
 fn seeds_that_once_failed() {
-    for seed in [42, 43, 144, 147, 231, 458] {
+    for seed in [42, 43, 121, 144, 147, 231, 458] {
         check(SimulatedWorkload::Traffic, seed..seed + 1, &[]);
     }
 }

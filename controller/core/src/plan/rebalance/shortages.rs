@@ -39,7 +39,9 @@ fn move_away(projection: &mut Projection<'_>, slots: Vec<ReplicaSlot>, cause: Mo
         let replica = projection.replica(slot);
         let mut able: Vec<NodeId> = projection.nodes.keys().copied().collect();
         able.retain(|node| projection.accepts(*node, replica, None));
-        if let Some(to) = able.into_iter().min_by_key(|node| projection.nodes[node].reserved_share()) {
+        let is_overloaded = |node| projection.view.state.node(node).is_some_and(|one| one.is_overloaded(one.load()));
+        let order = |node: &NodeId| (is_overloaded(*node), projection.nodes[node].reserved_share());
+        if let Some(to) = able.into_iter().min_by_key(order) {
             projection.add(PlannedMove { slot, to, cause, reason: reason.clone() });
         }
     }
