@@ -43,7 +43,8 @@ fn on_nodes_that_are_short_of_memory() {
 /// 42: nodes are short of memory. 43: a replica that had just been woken counted as idle for long, and was ended.
 /// 144: `max` ends a replica on its way into standby. 147: a node is lost during a trial on a full cluster. 231: a wake crosses a start,
 /// and a drain interrupts the repair of a spread.
-/// 121: a move for borrowed CPU went to an overloaded node. 458: a replica was frozen with its busy mark, and never stopped.
+/// 121: a move for borrowed CPU went to an overloaded node. 458: a replica was frozen with its busy mark, and never
+/// stopped.
 #[test]
 fn seeds_that_once_failed() {
     for seed in [42, 43, 121, 144, 147, 231, 458] {

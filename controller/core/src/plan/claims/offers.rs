@@ -102,8 +102,8 @@ impl OfferCache {
             let counts = replica.counts();
             let is_ready = counts.current_ready + counts.outdated_ready > 0;
             let earlier = offered.entry((replica.app, is_ready)).or_default();
-            // Replicas that are starting, out of reach or to be replaced do not make up for one that serves. Neither does
-            // a wake without capacity for one that starts.
+            // Replicas that are starting, out of reach or to be replaced do not make up for one that serves. Neither
+            // does a wake without capacity for one that starts.
             let beside = match (is_ready, counts.overloaded > 0) {
                 _ if counts.current_ready > 0 => status.counts.current_ready,
                 (true, _) => status.counts.ready(),

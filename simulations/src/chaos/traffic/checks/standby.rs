@@ -108,7 +108,8 @@ impl Simulation {
         stopping.fold(Resources::default(), |sum, one| sum + self.traffic.apps[one.app].spec.resources)
     }
 
-    /// Another replica with a volume keeps its memory reserved in standby, because it may write all of it when it stops.
+    /// Another replica with a volume keeps its memory reserved in standby, because it may write all of it when it
+    /// stops.
     fn kept_for_volumes_in_standby(&self, beside: &RunningProgram) -> Bytes {
         let others = self.traffic.programs.values().filter(|one| one.server == beside.server && one.app != beside.app);
         let specs = others.filter(|one| one.standby.swapped.is_some()).map(|one| &self.traffic.apps[one.app].spec);
