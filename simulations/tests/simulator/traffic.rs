@@ -49,6 +49,14 @@ fn seeds_that_once_failed() {
     }
 }
 
+/// A booking is free while the agent of another node waits for stops to wake a replica of the same app.
+#[test]
+fn a_free_booking_starts_when_the_wake_of_its_app_is_late() {
+    let options = ChaosOptions { workload: SimulatedWorkload::Traffic, standby: true, ..ChaosOptions::default() };
+    let report = chaos::run(107..108, &options);
+    assert!(report.holds(), "{report}");
+}
+
 /// A request is refused while the only free room belongs to the wake of another app.
 #[test]
 fn room_that_a_wake_waits_for_is_not_free() {

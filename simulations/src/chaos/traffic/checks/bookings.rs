@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use bellows_types::capacity::AppBooking;
 use bellows_types::reason::{ROOM, SCALE_DOWN};
+use bellows_types::report::StandbyState;
 use bellows_types::{AppId, Bytes, NodeId, ReplicaId};
 
 use super::capacity::RESTING_MS;
-use crate::chaos::event::{ControllerIndex, ServerIndex};
+use crate::chaos::event::{Attempt, ControllerIndex, ServerIndex};
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::AppIndex;
 use crate::chaos::traffic::programs::RunningProgram;
@@ -17,6 +18,8 @@ use crate::chaos::traffic::programs::RunningProgram;
 /// From the end of the last source: a report, an order, an image pull and a launch. A wake may ask again after a
 /// second.
 const START_MS: u64 = 3_000;
+/// After this, a wake that waits for stops is late.
+const LATE_MS: u64 = 5_000;
 /// The leader knows of a request within this time.
 pub(super) const DEMAND_MS: u64 = 500;
 
@@ -169,9 +172,17 @@ impl Simulation {
                 && !self.awaits_cpu_for_higher_priority(server, index)
         };
         let waits = self.waits_for_first_replica(index) && self.open_servers().any(is_ready);
-        let since = &mut self.traffic.apps[index].record.capacity.booking_ready_since;
-        *since = waits.then(|| since.unwrap_or(self.now));
-        let holds = since.is_none_or(|since| self.now < since + START_MS);
+        // A wake is a booking too. The app needs no other one until that is late.
+        let is_waking = |(attempt, one): (&Attempt, &RunningProgram)| {
+            one.app == index && self.standby_state(one.server, attempt.0) == Some(StandbyState::WaitingForRoom)
+        };
+        let allowed = if waits && self.traffic.programs.iter().any(is_waking) { LATE_MS + START_MS } else { START_MS };
+        let record = &mut self.traffic.apps[index].record.capacity;
+        record.booking_ready = waits.then(|| {
+            let (since, earlier) = record.booking_ready.unwrap_or((self.now, 0));
+            (since, allowed.max(earlier))
+        });
+        let holds = record.booking_ready.is_none_or(|(since, allowed)| self.now < since + allowed);
         let view = if holds { String::new() } else { self.leader_view_of(index) };
         self.require_of_app(holds, 66, index, || format!("its booking is free, and no replica starts: {view}"));
     }

@@ -36,7 +36,8 @@ pub(in crate::chaos::traffic) struct CapacityRecord {
     used_at: u64,
     /// Since when it has waited for a first replica that could have capacity.
     denied_since: Option<u64>,
-    pub(super) booking_ready_since: Option<u64>,
+    /// Since when its booking has been free while it waits, and how long that may last.
+    pub(super) booking_ready: Option<(u64, u64)>,
     pub(super) wake_ordered_at: Option<u64>,
     /// When the servers or its quota last lacked room for another replica.
     pub(super) lacked_room_at: u64,
