@@ -265,6 +265,11 @@ impl Model {
         self.apps.get(&id)?.run.as_deref()
     }
 
+    /// Returns the app whose rollout waits for a run, if that is a `before_release` run.
+    pub fn app_waiting_for_run(&self, run: AppId) -> Option<&App> {
+        self.apps.get(&self.active_run(run).filter(|run| run.trigger == RunTrigger::BeforeRelease)?.app)
+    }
+
     /// Returns them oldest first.
     pub fn active_runs<'a>(&'a self, app: &'a App) -> impl Iterator<Item = &'a RunRecord> {
         app.runs.active.iter().filter_map(|id| self.active_run(*id))

@@ -36,7 +36,9 @@ pub fn is_to_be_replaced(view: &ClusterView<'_>, replica: &Replica) -> bool {
 }
 
 /// Books the capacity of a replica that has just ended for its replacement, which may have to wait for a back-off.
+/// A `before_release` run returns its capacity to its app.
 pub fn keep_for_replacement(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, size: Resources) {
+    let app = ctx.model.app_waiting_for_run(app).map_or(app, |released| released.id);
     if lacking(&ctx.view(), app) > 0 {
         ctx.state.book(node, Booking::new(app, BookingPurpose::Replica, size, ctx.now));
         ctx.state.to_plan.insert(app);

@@ -10,81 +10,79 @@ use crate::model::{App, Revision};
 use crate::placement::filters::{PlacementRequest, exceeds_max_per_node, fits_instead, has_reached_max_per_node};
 use crate::placement::measured::{UnusedMemoryFilter, placed_spec};
 use crate::rules::{RetirementCost, retirement_cost};
+use crate::state::bookings::{Booking, BookingPurpose};
 use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use bellows_types::reason::{ROOM, Reason};
 
 /// The reason for the end of a good replica that was not ready when a trial needed its place.
 pub const UNREADY_FOR_TRIAL: &str = "unready_for_trial";
 
-/// Lets a rollout go on in the capacity of one of its old replicas. Call it when no lower rank has any to give.
-pub fn replace_own_replica(ctx: &mut LeaderContext<'_>, app: AppId, is_trial: bool) {
-    if is_trial { evict_for_trial(ctx, app) } else { evict_for_rollout(ctx, app) }
+/// Retires an old replica for a new one, a test replica or a `before_release` run, and returns it. Call it when no lower
+/// rank has capacity to give.
+pub fn replace_own_replica(ctx: &mut LeaderContext<'_>, app: AppId, is_trial: bool) -> Option<ReplicaSlot> {
+    match ctx.model.app_waiting_for_run(app) {
+        Some(released) => evict_for_run(ctx, app, released),
+        None if is_trial => evict_for_trial(ctx, ctx.model.apps.get(&app)?),
+        None => evict_for_rollout(ctx, ctx.model.apps.get(&app)?),
+    }
 }
 
-/// Retires one outdated replica when new ones find no room beside the old ones. It waits until all current replicas are ready and none
-/// is retiring, and chooses a node where a new replica then fits: so at most one replica is missing because of this.
-fn evict_for_rollout(ctx: &mut LeaderContext<'_>, app: AppId) {
-    let (Some(status), Some(declared)) = (ctx.state.apps.get(&app), ctx.model.apps.get(&app)) else {
-        return;
-    };
+/// Waits until all new replicas are ready and none is retiring, so at most one replica is missing because of this.
+fn evict_for_rollout(ctx: &mut LeaderContext<'_>, declared: &App) -> Option<ReplicaSlot> {
+    let status = ctx.state.apps.get(&declared.id).filter(|status| status.counts.outdated > 0)?;
     let counts = status.counts;
     let all_ready = counts.current == counts.current_ready && counts.retiring + counts.stopping + counts.held == 0;
-    let replaced = status.evicted_at.is_none_or(|current| counts.current > current);
-    // A node that has not reported to this leader may have room, or a replica that is retiring.
-    let is_incomplete = ctx.view().may_miss_replicas();
-    if counts.outdated == 0
-        || declared.has_no_trial()
-        || !status.moves.running.is_empty()
-        || status.unplaced.as_ref().is_none_or(|unplaced| unplaced.trial)
-        || !all_ready
-        || !replaced
-        || is_incomplete
-    {
-        return;
+    let is_replaced = status.evicted_at.is_none_or(|current| counts.current > current);
+    // A node that has not reported to this leader may have capacity, or a replica that is retiring.
+    let is_settled = all_ready && is_replaced && status.moves.running.is_empty() && !ctx.view().may_miss_replicas();
+    if !is_settled || declared.has_no_trial() {
+        return None;
     }
-    if let Some(slot) =
-        find_victim(ctx, app, declared.serving(), ReplicaRole::Outdated, |_, replica| may_retire(replica))
-    {
-        evict(ctx, slot, declared.serving());
-        if let Some(status) = ctx.state.apps.get_mut(&app) {
-            status.evicted_at = Some(counts.current);
-        }
-    }
+    let slot = find_victim(ctx, declared, ReplicaRole::Outdated, |_, replica| may_retire(replica))?;
+    evict(ctx, slot, declared.serving());
+    ctx.state.apps.get_mut(&declared.id)?.evicted_at = Some(counts.current);
+    Some(slot)
 }
 
-/// Retires one good replica for a trial, if it does not serve or others keep serving. After a failed trial it is not tried again.
-pub fn evict_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
-    let (Some(status), Some(declared)) = (ctx.state.apps.get(&app), ctx.model.apps.get(&app)) else {
-        return;
-    };
-    let counts = status.counts;
-    let tried = status.trial.evicted || status.trial.backoff.delay.level > 0;
-    if tried || counts.retiring + counts.stopping + counts.held > 0 {
-        return;
-    }
+/// Retires at most one replica for each revision, and none after a test replica has failed.
+pub fn evict_for_trial(ctx: &mut LeaderContext<'_>, declared: &App) -> Option<ReplicaSlot> {
+    ctx.state.apps.get(&declared.id).filter(|status| !status.trial.evicted && status.trial.backoff.delay.level == 0)?;
+    let slot = evict_good_replica(ctx, declared)?;
+    let trial = &mut ctx.state.apps.get_mut(&declared.id)?.trial;
+    (trial.replaces_one, trial.evicted) = (true, true);
+    Some(slot)
+}
+
+/// The run has the rank of its app, so it must book the capacity before the app takes that back.
+fn evict_for_run(ctx: &mut LeaderContext<'_>, run: AppId, released: &App) -> Option<ReplicaSlot> {
+    let slot = (!ctx.state.bookings.has_app(run)).then(|| evict_good_replica(ctx, released))??;
+    let Replica { id, node, .. } = *ctx.state.replicas.at(slot);
+    let booking = Booking::new(run, BookingPurpose::Replica, released.current.spec.resources, ctx.now);
+    ctx.state.book(node, Booking { sources: vec![id], ..booking });
+    ctx.state.to_plan.extend([run, released.id]);
+    Some(slot)
+}
+
+/// Retires one replica for a revision that is not known to work, if that replica does not serve or others keep serving.
+fn evict_good_replica(ctx: &mut LeaderContext<'_>, declared: &App) -> Option<ReplicaSlot> {
+    let counts = ctx.state.apps.get(&declared.id)?.counts;
     let may_go: VictimFilter = match counts.current == counts.current_ready {
-        true if counts.current_ready < 2 || counts.outdated > 0 => return,
+        _ if counts.retiring + counts.stopping + counts.held > 0 => return None,
+        true if counts.current_ready < 2 || counts.outdated > 0 => return None,
         true => |_, replica| may_retire(replica),
         false => is_failing,
     };
-    if let Some(slot) = find_victim(ctx, app, &declared.current, ReplicaRole::Current, may_go) {
-        evict(ctx, slot, &declared.current);
-        if let Some(status) = ctx.state.apps.get_mut(&app) {
-            (status.trial.replaces_one, status.trial.evicted) = (true, true);
-        }
-    }
+    let slot = find_victim(ctx, declared, ReplicaRole::Current, may_go)?;
+    evict(ctx, slot, &declared.current);
+    Some(slot)
 }
 
-/// Returns whether a replica is not ready, and is neither starting nor too busy for its check. The release may be what corrects that.
+/// Returns whether a replica is not ready, and is neither starting nor too busy for its check.
 fn is_failing(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let is_hopeless =
         || view.state.apps.get(&replica.app).is_some_and(|status| is_start_hopeless(view, status, replica));
-    may_retire(replica)
-        && match retirement_cost(replica) {
-            RetirementCost::Unready => true,
-            RetirementCost::NeverReady => is_hopeless(),
-            _ => false,
-        }
+    let cost = retirement_cost(replica);
+    may_retire(replica) && (cost == RetirementCost::Unready || (cost == RetirementCost::NeverReady && is_hopeless()))
 }
 
 /// Retires one standby replica if the trial finds no node, and would fit in its place or is kept out by a lower `max_per_node`.
@@ -97,7 +95,7 @@ pub fn evict_standby_for_trial(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     }
     let is_standby: VictimFilter = |_, replica| replica.is_standby() && is_retirable(replica);
-    let victim = find_victim(ctx, app, &declared.current, ReplicaRole::Current, is_standby).or_else(|| {
+    let victim = find_victim(ctx, declared, ReplicaRole::Current, is_standby).or_else(|| {
         let view = ctx.view();
         let is_excess = |replica: &Replica| exceeds_max_per_node(&view, app, replica.node, &declared.current.spec);
         view.replicas_of(app)
@@ -132,16 +130,17 @@ pub fn evict_failed_trial(ctx: &mut LeaderContext<'_>, declared: &App) {
 
 type VictimFilter = fn(&ClusterView<'_>, &Replica) -> bool;
 
-/// Returns the replica with the lowest cost on a node where a replica of `revision` would fit instead.
+/// Returns the replica with the lowest cost on a node where its successor would fit instead.
 fn find_victim(
     ctx: &mut LeaderContext<'_>,
-    app: AppId,
-    revision: &Revision,
+    declared: &App,
     role: ReplicaRole,
     may_go: VictimFilter,
 ) -> Option<ReplicaSlot> {
+    let (app, is_trial) = (declared.id, role == ReplicaRole::Current);
+    let revision = declared.revision_to_start(is_trial);
     let spec = &*placed_spec(&ctx.view(), app, revision);
-    with_request(ctx, app, spec, role == ReplicaRole::Current, |view, request, class| {
+    with_request(ctx, app, spec, is_trial, |view, request, class| {
         let as_declared = PlacementRequest::new(view, app, &revision.spec, request.spread.clone(), request.trial);
         let overcommit = UnusedMemoryFilter::for_overcommit(view, app, revision);
         let fits = |old: &Replica| {

@@ -74,6 +74,7 @@ pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {
         claims::book(ctx);
         plan_marked(ctx);
     }
+    start::emit_unplaced(ctx);
 }
 
 /// Plans the highest priority first, so that its replicas need not evict those that were ordered in the same step.

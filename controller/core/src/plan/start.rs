@@ -299,7 +299,7 @@ fn report_placed(ctx: &mut LeaderContext<'_>, app: AppId, placed: u32, last: Opt
     }
 }
 
-/// Stores what found no node, and emits an event when the cause is new.
+/// Stores what found no node, and prepares an event when the cause is new.
 pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, reason: StartReason) {
     let trial = reason == StartReason::Trial;
     if missing == 0 {
@@ -360,7 +360,16 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     }
     if is_new {
         ctx.state.waiting_reason_changed(app);
-        ctx.emit(EventKind::Unplaced, EventSubject::app(app), Reason::new(code, text));
+        ctx.state.unplaced_events.insert(app, Reason::new(code, text));
+    }
+}
+
+/// Call it at the end of a step. Otherwise an event would advise a new node for a replica that then evicts another.
+pub fn emit_unplaced(ctx: &mut LeaderContext<'_>) {
+    for (app, reason) in std::mem::take(&mut ctx.state.unplaced_events) {
+        if ctx.state.unplaced.contains(&app) {
+            ctx.emit(EventKind::Unplaced, EventSubject::app(app), reason);
+        }
     }
 }
 

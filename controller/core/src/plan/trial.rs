@@ -67,7 +67,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
 /// than fits for hours, and the release may be what corrects that.
 pub fn plan_despite_missing(ctx: &mut LeaderContext<'_>, app: AppId) {
     let view = ctx.view();
-    let (Some(declared), Some(status)) = (view.model.apps.get(&app), view.state.apps.get(&app)) else { return };
+    let (Some(declared), Some(status)) = (ctx.model.apps.get(&app), view.state.apps.get(&app)) else { return };
     let Some(missing) = status.unplaced.as_ref().filter(|unplaced| !unplaced.trial) else { return };
     let is_waiting = view.needs_trial(declared)
         && !view.is_paused(declared)
@@ -76,7 +76,7 @@ pub fn plan_despite_missing(ctx: &mut LeaderContext<'_>, app: AppId) {
     let is_room_coming = view.state.bookings.replicas_of(app) > 0 || view.may_miss_replicas();
     let is_due = is_waiting && !is_room_coming && view.now >= missing.since + WAIT_FOR_MISSING;
     if is_due && start_replicas(ctx, app, 1, StartReason::Trial) == 0 {
-        evict_for_trial(ctx, app);
+        evict_for_trial(ctx, declared);
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::feature_level;
+use bellows_types::{Reason, feature_level};
 use serde::Serialize;
 
 use super::allowance::GrantedAllowance;
@@ -79,6 +79,8 @@ pub struct ClusterState {
     pub images: ImageLocations,
     /// Apps with unplaced replicas.
     pub unplaced: BTreeSet<AppId>,
+    /// Why apps have become unplaced in this step. See `plan::start::emit_unplaced`.
+    pub unplaced_events: BTreeMap<AppId, Reason>,
     /// Unplaced replicas may fit now.
     pub room_freed: bool,
     pub unplaced_retried_at: Timestamp,
@@ -155,6 +157,7 @@ impl ClusterState {
             route_changes: RouteChanges::default(),
             images: ImageLocations::default(),
             unplaced: BTreeSet::new(),
+            unplaced_events: BTreeMap::new(),
             room_freed: false,
             unplaced_retried_at: now,
             next_booking_pass: now,

@@ -66,7 +66,7 @@ fn obstacle_fact(view: &ClusterView<'_>, claim: Claim) -> Option<String> {
             let remedy = remedy(claim, lowest);
             format!("replicas of the same or a higher rank; the lowest of them ranks as {lowest}. {remedy}")
         }
-        None if obstacles.has_own_replicas => "its own replicas. Add a node, or lower `resources`".to_owned(),
+        None if obstacles.has_own_replicas => "the app's own replicas. Add a node, or lower `resources`".to_owned(),
         None => return None,
     };
     Some(match spec.resources.fits(&obstacles.obtainable) {

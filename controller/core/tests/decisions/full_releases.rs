@@ -9,7 +9,9 @@ use bellows_types::app::{MetricSource, MetricValue, Scale, ScalingPolicy};
 use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, Bytes, Millis, VolumeGeneration};
 
+use crate::jobs::{attempts, exit};
 use crate::metrics::worker;
+use crate::release_rules::migrating;
 use crate::restored::restore;
 use crate::restored_volumes::{apply_with_new_volume, db, report_files, set_file, shared_db};
 use crate::support::TestCluster;
@@ -120,6 +122,35 @@ fn a_release_gets_the_room_of_its_own_replicas() {
         cluster.run(Millis(60_000));
         assert_eq!((running(&cluster, "good"), running(&cluster, "new")), (0, 3));
     }
+}
+
+#[test]
+fn a_migration_runs_in_the_place_of_one_replica_and_returns_it() {
+    for (disturb, code) in MEANWHILE.into_iter().flat_map(|one| [(one, 0), (one, 1)]) {
+        let mut cluster = cluster();
+        cluster.request(apply(web("good", 3)));
+        fill(&mut cluster, 0);
+        cluster.request(apply(migrating(web("new", 3))));
+        cluster.run(Millis(1_000));
+        disturb(&mut cluster);
+        cluster.run(Millis(30_000));
+        assert_eq!((running(&cluster, "good"), attempts(&cluster).len()), (2, 1));
+
+        exit(&mut cluster, code);
+        cluster.run(Millis(60_000));
+        let expected = if code == 0 { (0, 3) } else { (3, 0) };
+        assert_eq!((running(&cluster, "good"), running(&cluster, "new")), expected);
+    }
+}
+
+#[test]
+fn a_migration_never_takes_the_place_of_the_only_replica() {
+    let mut cluster = cluster();
+    cluster.request(apply(web("good", 1)));
+    fill(&mut cluster, 0);
+    cluster.request(apply(migrating(web("new", 1))));
+    cluster.run(Millis(30_000));
+    assert_eq!((running(&cluster, "good"), attempts(&cluster).len()), (1, 0));
 }
 
 #[test]

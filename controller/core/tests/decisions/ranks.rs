@@ -43,6 +43,17 @@ fn a_new_node_is_shared_without_stopping_a_replica() {
 }
 
 #[test]
+fn no_event_advises_a_new_node_for_a_replica_that_evicts_another() {
+    let mut cluster = cluster_with_room_for(2);
+    hungry(&mut cluster, "busy", 500);
+    let web = declare(&mut cluster, "web", |_| {});
+    assert!(is_served(&mut cluster, web));
+    let of_web = cluster.events.iter().filter(|event| event.app == Some(web) && event.reason.code == "no_room");
+    let texts: Vec<_> = of_web.map(|event| &event.reason.text).collect();
+    assert!(!texts.is_empty() && texts.iter().all(|text| !text.contains("Add a node")), "{texts:?}");
+}
+
+#[test]
 fn growth_gets_a_resting_replica_only_after_30_s() {
     let mut cluster = cluster_with_room_for(3);
     let rare = declare(&mut cluster, "rare", |_| {});

@@ -16,7 +16,7 @@ fn web(image: &str) -> AppSpec {
     AppSpec { image: image.to_owned(), ..app("web", 2) }
 }
 
-fn migrating(mut spec: AppSpec) -> AppSpec {
+pub fn migrating(mut spec: AppSpec) -> AppSpec {
     spec.release.before = Some(BeforeRelease { command: vec!["migrate".to_owned()], ..BeforeRelease::default() });
     spec
 }

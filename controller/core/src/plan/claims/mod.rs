@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use bellows_types::capacity::LATE_AFTER;
 use bellows_types::{AppId, AppSpec, CpuMilli, Millis, NodeId, Resources, Timestamp};
 
+use super::eviction::replace_own_replica;
 use super::start::{lends_cpu, may_borrow_cpu, with_request};
 use crate::autoscale::evaluate::lower_wanted;
 use crate::capacity::ledger::NodeLedger;
@@ -89,9 +90,9 @@ impl Pass {
                 continue;
             }
             waiting_at_zero.extend(claim.is_first.then_some(claim.app));
-            let is_booked = self.book(ctx, claim);
-            if !is_booked && claims.is_unserved() {
-                super::eviction::replace_own_replica(ctx, claim.app, claim.is_trial);
+            let mut is_booked = self.book(ctx, claim);
+            if !is_booked && claims.is_unserved() && replace_own_replica(ctx, claim.app, claim.is_trial).is_some() {
+                is_booked = self.book(ctx, claim);
             }
             // A claim that cannot be met ends its app's turn, because the next ones rank no higher.
             if is_booked || claim.overdue.is_some() {

@@ -25,6 +25,7 @@ pub struct Obstacles {
 impl Obstacles {
     pub fn on(view: &ClusterView<'_>, nodes: impl Iterator<Item = NodeId>, claim: Claim, size: Resources) -> Self {
         let chain = claim.chain(view);
+        let owner = view.model.active_run(claim.app).map(|run| run.app);
         let mut cache = OfferCache::default();
         let mut found = Self::default();
         for node in nodes {
@@ -32,7 +33,8 @@ impl Obstacles {
             let mut here = ledger.rest.free();
             let mut marked = Resources::default();
             for offer in cache.offers(view, node, &ledger) {
-                if offer.app == claim.app {
+                // A run has the priority of its app, so raising that would not help.
+                if offer.app == claim.app || (Some(offer.app) == owner && !claim.outranks(&offer, &chain)) {
                     found.has_own_replicas = true;
                 } else if !claim.outranks(&offer, &chain) {
                     found.lowest_kept = found.lowest_kept.into_iter().chain([offer.cost.rank]).min();
