@@ -2,6 +2,7 @@
 
 mod abandoned_trials;
 mod accounts;
+mod bookings;
 mod busy_mark;
 mod calls;
 mod certificates;
