@@ -1,5 +1,5 @@
-//! The first replica of an app with queued requests may start on a node whose CPU is reserved. The leader orders that.
-//! Without a leader, the agent decides it.
+//! An app's first replica may start on a node whose CPU is reserved. The leader orders that. Without a leader, the
+//! agent decides it for queued requests.
 //!
 //! Once it has started, the replica has the lowest CPU weight until the reservations fit again. So it gets only CPU
 //! time that the other replicas do not use.

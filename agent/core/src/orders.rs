@@ -1,6 +1,5 @@
 //! What orders change. The absence of an order changes nothing.
 
-use bellows_types::reason::BORROWED_CPU;
 use bellows_types::{Order, OrderAction};
 
 use crate::borrowed_cpu::without_cpu;
@@ -111,7 +110,7 @@ impl AgentCore {
                 let before = self.live_replica(replica)?.claimed();
                 self.order_wake(now, id, replica, *terms)?;
                 if let Some(pending) = self.standby_mut(replica).and_then(|standby| standby.pending_wake.as_mut()) {
-                    pending.may_borrow_cpu |= reason.code == BORROWED_CPU;
+                    pending.may_borrow_cpu |= reason.borrows_cpu();
                 }
                 reserved.resources += self.live_replica(replica)?.claimed() - before;
                 Ok(())
@@ -151,7 +150,7 @@ impl AgentCore {
         }
         let unknown = || (RejectionCause::Failed, format!("this session has not carried the spec {digest}"));
         let spec = self.specs.get(&digest).cloned().ok_or_else(unknown)?;
-        let borrows_cpu = start.reason.code == BORROWED_CPU;
+        let borrows_cpu = start.reason.borrows_cpu();
         if borrows_cpu {
             // Otherwise it would take the CPU of a wake that the leader has ordered before it.
             self.settle_wakes(now);

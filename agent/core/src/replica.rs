@@ -10,7 +10,7 @@ use crate::report::{Activity, ExitStatus, Lifecycle, Reason, ReplicaReport, Term
 use crate::standby::Standby;
 use crate::startup_cpu::StartupCpu;
 use crate::units::{Millis, Timestamp};
-use bellows_types::reason::{BORROWED_CPU, ROOM};
+use bellows_types::reason::ROOM;
 
 pub(crate) const SCRATCH_REMEDY: &str = "raise `resources.scratch`, set `resources.scratch_on: disk`, or add a volume";
 
@@ -173,7 +173,7 @@ impl ManagedReplica {
             listening: false,
             probes: ProbeTracker::default(),
             startup_cpu: StartupCpu::EndedAt(now),
-            borrows_cpu: reason.code == BORROWED_CPU,
+            borrows_cpu: reason.borrows_cpu(),
             unanswered: false,
             was_ready: false,
             frozen: false,

@@ -10,6 +10,8 @@ pub const TRIAL: &str = "trial";
 pub const ROOM: &str = "room";
 /// Code of a start or a wake that may take the CPU reservations of its node beyond its capacity.
 pub const BORROWED_CPU: &str = "borrowed_cpu";
+/// Combines [`TRIAL`] and [`BORROWED_CPU`].
+pub const TRIAL_ON_BORROWED_CPU: &str = "trial_on_borrowed_cpu";
 /// Code of a replica that is ended because its app wants fewer.
 pub const SCALE_DOWN: &str = "scale_down";
 /// Code of a run's replica whose process has ended without a stop signal.
@@ -26,6 +28,11 @@ pub struct Reason {
 }
 
 impl Reason {
+    /// Returns whether an order with this reason may take the CPU reservations of its node beyond its capacity.
+    pub fn borrows_cpu(&self) -> bool {
+        self.code == BORROWED_CPU || self.code == TRIAL_ON_BORROWED_CPU
+    }
+
     pub fn new(code: &str, text: impl Into<String>) -> Self {
         Self { code: code.to_owned(), text: text.into() }
     }

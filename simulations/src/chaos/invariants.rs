@@ -248,7 +248,7 @@ impl Simulation {
             if self.leader() == Some(number) {
                 self.check_retirement(order);
             }
-            if order.reason.code == bellows_types::reason::BORROWED_CPU {
+            if order.reason.borrows_cpu() {
                 self.note_borrower(number, node, order.replica);
             }
         }

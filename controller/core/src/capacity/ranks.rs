@@ -100,7 +100,7 @@ impl AppRanks {
     /// Returns the rank of a test replica: that of the replica which it would replace. An app at zero gets one too.
     pub fn of_trial(&self, status: &AppStatus) -> Rank {
         match status.counts.staying() {
-            _ if has_failed_trial(status) => Rank::Surplus,
+            _ if status.trial.backoff.delay.level >= TRIAL_ATTEMPTS => Rank::Surplus,
             0 | 1 => Rank::Needed { priority: self.priority, tier: Tier::Base },
             staying => self.at(staying),
         }
@@ -111,10 +111,6 @@ impl AppRanks {
 pub fn waiting_wakes(view: &ClusterView<'_>, status: &AppStatus) -> u32 {
     let standby = status.standby.replicas.iter().filter_map(|id| view.state.replicas.get(*id));
     standby.map(|one| u32::from(one.standby_state() == Some(StandbyState::WaitingForRoom))).sum()
-}
-
-pub fn has_failed_trial(status: &AppStatus) -> bool {
-    status.trial.backoff.delay.level >= TRIAL_ATTEMPTS
 }
 
 fn is_demand_unknown(view: &ClusterView<'_>, status: &AppStatus, scaling: &ScalingState) -> bool {

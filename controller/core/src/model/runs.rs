@@ -270,6 +270,11 @@ impl Model {
         self.apps.get(&self.active_run(run).filter(|run| run.trigger == RunTrigger::BeforeRelease)?.app)
     }
 
+    /// Returns the app whose rollout waits for a replica of `app`: its test replica, or its `before_release` run.
+    pub fn app_in_rollout(&self, app: AppId, is_trial: bool) -> Option<&App> {
+        if is_trial { self.apps.get(&app) } else { self.app_waiting_for_run(app) }
+    }
+
     /// Returns them oldest first.
     pub fn active_runs<'a>(&'a self, app: &'a App) -> impl Iterator<Item = &'a RunRecord> {
         app.runs.active.iter().filter_map(|id| self.active_run(*id))

@@ -4,7 +4,7 @@ use crate::context::ClusterView;
 use crate::state::allowance::ALLOWANCE;
 use crate::state::placement::{PlacementDecision, StartReason};
 use crate::state::replica::{PlacementRecord, Replica};
-use bellows_types::reason::{BORROWED_CPU, Reason, TRIAL};
+use bellows_types::reason::{BORROWED_CPU, Reason, TRIAL, TRIAL_ON_BORROWED_CPU};
 use bellows_types::units::{Millis, Permille};
 
 /// Returns why a replica runs on its node.
@@ -24,7 +24,10 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
         StartReason::Rebalance => ("rebalance", "replaces a replica that is moved to even out the cluster"),
         StartReason::Trial => (TRIAL, "tries the new revision"),
         StartReason::Allowance => (ALLOWANCE, "wakes the app on a node that may start a replica without the leader"),
-        StartReason::BorrowedCpu => (BORROWED_CPU, "requests were queued, so it borrows CPU that others have reserved"),
+        StartReason::BorrowedCpu => {
+            (BORROWED_CPU, "it is a first replica, so it borrows CPU that others have reserved")
+        }
+        StartReason::TrialOnBorrowedCpu => (TRIAL_ON_BORROWED_CPU, "tries the new revision on borrowed CPU"),
         StartReason::Standby => ("standby", "started in the background for the standby"),
     };
     let PlacementDecision { rank, load, load_age, runner_up, .. } = decision;

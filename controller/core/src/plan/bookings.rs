@@ -17,18 +17,13 @@ use crate::placement::measured::placed_resources;
 use crate::placement::succession::room_of_predecessor;
 use crate::state::bookings::{Booking, BookingId, BookingPurpose};
 use crate::state::rejections::Filter;
-use crate::state::replica::{Replica, ReplicaRole, RetirementCause};
+use crate::state::replica::{Replica, RetirementCause};
 
 /// Returns whether a replica ends for a rollout or because it has failed, and no booking gets its capacity yet.
 pub fn is_to_be_replaced(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let is_replaced = match replica.retirement.as_ref().map(|retirement| retirement.cause) {
         None => !replica.standby_state().is_some_and(StandbyState::is_wakeable),
-        Some(RetirementCause::Outdated | RetirementCause::Discarded) => true,
-        // A new leader gives this cause to a replica that was parked for a rollout.
-        Some(RetirementCause::Surplus) => {
-            replica.role != ReplicaRole::Current || view.model.apps.get(&replica.app).is_some_and(App::is_on_trial)
-        }
-        Some(_) => false,
+        Some(cause) => matches!(cause, RetirementCause::Outdated | RetirementCause::Discarded),
     };
     is_replaced
         && !replica.is_retiring_for_room()

@@ -7,7 +7,8 @@ use std::cmp::Reverse;
 
 use super::eviction::evict_standby_for_trial;
 use super::retire::{is_retirable, retire};
-use super::start::{may_start_on_borrowed_cpu, start_replicas};
+use super::start::start_replicas;
+use crate::capacity::borrowing::may_start_on_borrowed_cpu;
 use crate::capacity::ledger::{available_to, is_pledged};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::{EventKind, OrderAction};
@@ -163,7 +164,7 @@ fn has_room_to_wake(view: &ClusterView<'_>, replica: &Replica) -> bool {
 fn borrows_cpu(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let reported = replica.standby.as_ref().filter(|_| replica.has_delayed_wake()).map(|one| one.report.shortage);
     let lacking = reported.unwrap_or_else(|| lacking_for_wake(view, replica));
-    lacking.cpu.0 > 0 && may_start_on_borrowed_cpu(view, replica.app, replica.node, lacking)
+    lacking.cpu.0 > 0 && may_start_on_borrowed_cpu(view, replica.app, false, replica.node, lacking)
 }
 
 fn wake_one(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) -> bool {

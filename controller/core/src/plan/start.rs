@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::capacity::borrowing::may_start_on_borrowed_cpu;
 use crate::capacity::ledger::{NodeLedger, available_to, has_booked};
-use crate::capacity::ranks::{AppRanks, has_failed_trial};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, NodeId, ReplicaId};
@@ -20,12 +20,11 @@ use crate::placement::spread::SpreadState;
 use crate::placement::succession;
 use crate::state::allowance::{Allowance, GrantedAllowance};
 use crate::state::app::Unplaced;
-use crate::state::bookings::{Booking, BookingPurpose};
+use crate::state::bookings::BookingPurpose;
 use crate::state::outbox::PendingOrder;
 use crate::state::placement::{PlacementDecision, StartReason};
 use crate::state::rejections::Rejections;
 use crate::state::replica::{ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaRole};
-use bellows_types::capability::RANKS;
 use bellows_types::report::StandbyState;
 use bellows_types::{AppSpec, Reason, Resources};
 
@@ -136,8 +135,9 @@ fn start_one_booked(ctx: &mut LeaderContext<'_>, batch: StartBatch<'_>, node: No
     let lacking = spec.resources - available_to(&view, node, app);
     let reason = match lacking == Resources::default() {
         true => reason,
-        false if !is_trial && may_start_on_borrowed_cpu(&view, app, node, lacking) => StartReason::BorrowedCpu,
-        false => return false,
+        false if !may_start_on_borrowed_cpu(&view, app, is_trial, node, lacking) => return false,
+        false if is_trial => StartReason::TrialOnBorrowedCpu,
+        false => StartReason::BorrowedCpu,
     };
     let suits = with_request(ctx, app, spec, is_trial, |view, request, class| {
         !request.delayed_wakes.contains_key(&node) && lacks_only_room(view, node, request, &class.class)
@@ -155,26 +155,6 @@ fn use_booking(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId) {
     if let Some(id) = own.map(|(id, _)| id).max_by_key(|id| ledger.shares[id].held.memory) {
         ctx.state.cancel_booking(id);
     }
-}
-
-/// Returns whether requests wait for the app's first replica.
-pub fn may_borrow_cpu(view: &ClusterView<'_>, app: AppId) -> bool {
-    view.state.apps.get(&app).is_some_and(|status| status.requests.held > 0 && status.counts.staying() == 0)
-}
-
-/// Returns whether a replica for which the app has a booking on the node may start or wake despite what is `lacking`.
-pub fn may_start_on_borrowed_cpu(view: &ClusterView<'_>, app: AppId, node: NodeId, lacking: Resources) -> bool {
-    lacking.memory.0 == 0 && has_booked(view, app, node) && may_borrow_cpu(view, app) && lends_cpu(view, app, node)
-}
-
-/// A borrower would take the CPU that a higher priority has booked, and would be evicted for it at once.
-pub fn lends_cpu(view: &ClusterView<'_>, app: AppId, node: NodeId) -> bool {
-    let priority = |app| AppRanks::of(view, app).first_priority;
-    let is_awaited = |booking: &Booking| {
-        booking.size.cpu.0 > 0 && priority(booking.app) > priority(app) && !may_borrow_cpu(view, booking.app)
-    };
-    view.state.node(node).is_some_and(|status| status.facts.has(RANKS))
-        && !view.state.bookings.on(node).any(|(_, booking)| is_awaited(booking))
 }
 
 /// Calls `decide` with the filters for one more replica of an app.
@@ -253,7 +233,7 @@ fn start(
         (StartReason::Standby, None) => unmeasured_reservation(&revision.spec, status),
         _ => reservation_up_to(placed_resources(&view, app, revision).memory, &revision.spec, status),
     };
-    let role = if decision.reason == StartReason::Trial { ReplicaRole::Trial } else { ReplicaRole::Current };
+    let role = if decision.reason.is_trial() { ReplicaRole::Trial } else { ReplicaRole::Current };
     let node = decision.rank.node;
     let sequence = ctx.state.next_sequence(node)?;
     let slot = ctx.state.insert(Replica {
@@ -344,12 +324,14 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
-    let text = match trial && has_failed_trial(status) {
-        true => format!(
-            "its test replicas have failed, so the next one waits for free capacity. See `bellows logs {0} --all`, or test it again with `bellows restart {0}`",
-            spec.name
+    // More capacity would not help a revision that fails.
+    let text = match status.trial.failure.as_ref().filter(|_| trial) {
+        Some(failure) => format!(
+            "its test replica has failed ({}), and the next one waits for capacity. See `bellows logs {name} --all`, or test it again with `bellows restart {name}`",
+            failure.text,
+            name = spec.name
         ),
-        false => text,
+        None => text,
     };
     let before = status.unplaced.take();
     let is_new = before.as_ref().is_none_or(|before| before.text != text);

@@ -52,8 +52,15 @@ pub enum StartReason {
     Standby,
     /// Replaces a replica that rebalancing moves.
     Rebalance,
-    /// The first replica of an app with queued requests, on a node whose CPU is reserved.
+    /// The first replica of an app, on a node whose CPU is reserved.
     BorrowedCpu,
+    TrialOnBorrowedCpu,
+}
+
+impl StartReason {
+    pub fn is_trial(self) -> bool {
+        matches!(self, Self::Trial | Self::TrialOnBorrowedCpu)
+    }
 }
 
 /// The chosen node with the figures that decided. `placement::reason` puts it into words.

@@ -8,7 +8,7 @@ use super::routes::RouteStatus;
 use super::standby::ReplicaStandby;
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::{Activity, ExitStatus, Lifecycle};
-use bellows_types::reason::{BORROWED_CPU, ROOM, Reason, TRIAL};
+use bellows_types::reason::{ROOM, Reason, TRIAL, TRIAL_ON_BORROWED_CPU};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 
@@ -55,15 +55,17 @@ pub enum PlacementRecord {
 impl PlacementRecord {
     pub fn borrows_cpu(&self) -> bool {
         match self {
-            Self::Decided(decision) => decision.reason == StartReason::BorrowedCpu,
-            Self::Reported(reason) => reason.code == BORROWED_CPU,
+            Self::Decided(decision) => {
+                matches!(decision.reason, StartReason::BorrowedCpu | StartReason::TrialOnBorrowedCpu)
+            }
+            Self::Reported(reason) => reason.borrows_cpu(),
         }
     }
 
     pub fn is_for_trial(&self) -> bool {
         match self {
-            Self::Decided(decision) => decision.reason == StartReason::Trial,
-            Self::Reported(reason) => reason.code == TRIAL,
+            Self::Decided(decision) => decision.reason.is_trial(),
+            Self::Reported(reason) => reason.code == TRIAL || reason.code == TRIAL_ON_BORROWED_CPU,
         }
     }
 }

@@ -63,10 +63,15 @@ fn obstacle_fact(view: &ClusterView<'_>, claim: Claim) -> Option<String> {
             "the only replica of an app that it calls. Add a node, or lower `resources`".to_owned()
         }
         Some(lowest) => {
-            let remedy = remedy(claim, lowest);
+            let remedy = rollout_remedy(view, app).unwrap_or_else(|| remedy(claim, lowest));
             format!("replicas of the same or a higher rank; the lowest of them ranks as {lowest}. {remedy}")
         }
-        None if obstacles.has_own_replicas => "the app's own replicas. Add a node, or lower `resources`".to_owned(),
+        None if obstacles.has_own_replicas => {
+            format!(
+                "the app's own replicas. {}",
+                rollout_remedy(view, app).unwrap_or("Add a node, or lower `resources`")
+            )
+        }
         None => return None,
     };
     Some(match spec.resources.fits(&obstacles.obtainable) {
@@ -75,9 +80,20 @@ fn obstacle_fact(view: &ClusterView<'_>, claim: Claim) -> Option<String> {
     })
 }
 
+/// Returns what helps a rollout without evicting another app.
+fn rollout_remedy(view: &ClusterView<'_>, app: AppId) -> Option<&'static str> {
+    let is_trial = view.state.apps.get(&app)?.unplaced.as_ref()?.trial;
+    let released = view.model.app_in_rollout(app, is_trial)?;
+    let status = view.state.apps.get(&released.id)?;
+    if status.trial.failure.is_some() {
+        return Some("Its test replica has failed, so correct the revision, or run `bellows rollback`");
+    }
+    let keeps_only_replica = status.counts.staying() == 1 && !released.has_no_trial();
+    keeps_only_replica.then_some("Add a node, or set `strategy: recreate`, which stops its only replica first")
+}
+
 fn remedy(claim: Claim, lowest_kept: Rank) -> &'static str {
     match (claim.rank, lowest_kept) {
-        (Rank::Surplus, _) if claim.is_trial => "Its test replicas have failed, so it takes only free capacity",
         (Rank::Surplus, _) => "It takes only free capacity",
         (_, Rank::Needed { tier: Tier::Resting, .. }) => "Such a replica is surplus 30 s after its last use",
         (Rank::Needed { priority, .. }, lowest) if lowest < (Rank::Needed { priority, tier: Tier::Base }) => {

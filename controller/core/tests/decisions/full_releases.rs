@@ -14,6 +14,7 @@ use crate::metrics::worker;
 use crate::release_rules::migrating;
 use crate::restored::restore;
 use crate::restored_volumes::{apply_with_new_volume, db, report_files, set_file, shared_db};
+use crate::room::cluster_with_room_for;
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, digest, elastic, resources, route, scale};
 
@@ -145,9 +146,9 @@ fn a_migration_runs_in_the_place_of_one_replica_and_returns_it() {
 
 #[test]
 fn a_migration_never_takes_the_place_of_the_only_replica() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_with_room_for(1);
     cluster.request(apply(web("good", 1)));
-    fill(&mut cluster, 0);
+    cluster.run(Millis(8_000));
     cluster.request(apply(migrating(web("new", 1))));
     cluster.run(Millis(30_000));
     assert_eq!((running(&cluster, "good"), attempts(&cluster).len()), (1, 0));

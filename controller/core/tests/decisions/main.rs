@@ -3,6 +3,7 @@
 mod abandoned_trials;
 mod accounts;
 mod bookings;
+mod borrowed_cpu;
 mod busy_mark;
 mod calls;
 mod certificates;

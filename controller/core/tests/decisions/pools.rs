@@ -433,7 +433,8 @@ fn lost_servers_that_the_list_has_always_lacked_count_for_the_maximum() {
 fn a_release_that_keeps_crashing_gets_one_server() {
     let mut own = PoolCluster::new(pool(), AppSpec { resources: resources(800, 128), ..app("web", 1) });
     own.run(8);
-    own.cluster.request(apply(AppSpec { image: "broken".to_owned(), resources: resources(800, 128), ..app("web", 1) }));
+    // A revision that is no larger would borrow its CPU.
+    own.cluster.request(apply(AppSpec { image: "broken".to_owned(), resources: resources(900, 128), ..app("web", 1) }));
     own.run(5);
     let node = own.join(&own.created[0].clone());
     own.cluster.agents.entry(node).or_default().crashes = Some((digest("broken"), Millis(100)));

@@ -1,15 +1,14 @@
 //! The rules of a full cluster: what each rank takes, what it leaves, and how `explain` says that.
 
 use bellows_core::ids::AppId;
-use bellows_types::capability::RANKS;
 use bellows_types::{AppSpec, Millis};
 
 use crate::room::{NODE, cluster_with_room_for, counts, declare, is_served, spec};
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, digest, resources, sized};
+use crate::support::app::{app, apply, digest, sized};
 
 /// Declares an app whose load requires 20 replicas.
-fn hungry(cluster: &mut TestCluster, name: &str, cpu: u64) -> AppId {
+pub fn hungry(cluster: &mut TestCluster, name: &str, cpu: u64) -> AppId {
     cluster.request(apply(AppSpec { resources: sized(cpu), ..spec(name, |bounds| bounds.max = 20) }));
     let app = cluster.app(name);
     cluster.hold(NODE, app, 20, 20);
@@ -17,7 +16,7 @@ fn hungry(cluster: &mut TestCluster, name: &str, cpu: u64) -> AppId {
     app
 }
 
-fn explained(cluster: &TestCluster, app: AppId) -> String {
+pub fn explained(cluster: &TestCluster, app: AppId) -> String {
     format!("{:?}", cluster.core.view().explain_app(app))
 }
 
@@ -84,37 +83,6 @@ fn growth_stays_through_a_dip_of_demand_but_not_after_its_end() {
     cluster.hold(NODE, wavering, 0, 2);
     cluster.run(Millis(5_000));
     assert_eq!(counts(&cluster, [wavering, busy]), [1, 3]);
-}
-
-#[test]
-fn a_first_replica_borrows_cpu_unless_the_agent_is_too_old() {
-    for (is_old, expected) in [(false, 1), (true, 0)] {
-        let mut cluster = TestCluster::new(Default::default());
-        cluster.join("n1", resources(1_000, 8_192), Default::default());
-        cluster.agents.entry(NODE).or_default().facts.capabilities.retain(|name| !is_old || name != RANKS);
-        cluster.disconnect(NODE);
-        cluster.request(apply(app("fixed", 2)));
-        cluster.run(Millis(3_000));
-        let web = hungry(&mut cluster, "web", 500);
-        assert_eq!(counts(&cluster, [cluster.app("fixed"), web]), [2, expected]);
-        let node = format!("{:?}", cluster.core.view().explain_node(NODE));
-        assert_eq!(node.contains("500m CPU more is reserved than it has"), !is_old, "{node}");
-    }
-}
-
-#[test]
-fn a_first_replica_does_not_wait_for_the_cpu_of_a_victim_and_the_victim_stays_parked() {
-    let mut cluster = TestCluster::new(Default::default());
-    cluster.join("n1", resources(1_000, 8_192), Default::default());
-    let busy = hungry(&mut cluster, "busy", 500);
-    cluster.set_in_flight(1, |_| true);
-    let web = declare(&mut cluster, "web", |_| {});
-    assert!(is_served(&mut cluster, web));
-    cluster.set_in_flight(1, |replica| replica.report.app == web);
-    cluster.run(Millis(3_000));
-    cluster.set_in_flight(0, |replica| replica.report.parked);
-    cluster.run(Millis(3_000));
-    assert_eq!(counts(&cluster, [busy, web]), [1, 1]);
 }
 
 /// Fills a node with two replicas of `web` and the growth of `batch`, and applies the next revision of `web`.
@@ -207,4 +175,32 @@ fn explain_names_the_outages_that_the_rules_leave() {
     let lost =
         "app web needs its capacity for a replica that ranks as base at priority 0, and this one ranks as resting";
     assert!(cluster.events.iter().any(|event| event.reason.text.contains(lost)));
+}
+
+#[test]
+fn explain_advises_recreate_for_the_rollout_of_an_only_replica() {
+    for others in [0, 1] {
+        let mut cluster = cluster_with_room_for(1 + u64::from(others));
+        cluster.request(apply(app("web", 1)));
+        cluster.request(apply(app("other", others)));
+        cluster.run(Millis(10_000));
+        cluster.request(apply(AppSpec { image: "two".to_owned(), ..app("web", 1) }));
+        cluster.run(Millis(3_000));
+        let text = explained(&cluster, cluster.app("web"));
+        assert!(text.contains("set `strategy: recreate`") && !text.contains("raise `priority`"), "{text}");
+    }
+}
+
+#[test]
+fn a_revision_that_has_crashed_once_is_not_reported_as_a_lack_of_capacity() {
+    let mut cluster = cluster_with_room_for(3);
+    cluster.request(apply(app("web", 2)));
+    cluster.request(apply(app("other", 1)));
+    cluster.run(Millis(10_000));
+    cluster.agents.entry(NODE).or_default().crashes = Some((digest("two"), Millis(500)));
+    cluster.request(apply(AppSpec { image: "two".to_owned(), ..app("web", 2) }));
+    cluster.run(Millis(60_000));
+    let row = cluster.core.view().app(cluster.app("web")).expect("it is declared");
+    let text = row.unplaced.expect("the next test replica waits").text;
+    assert!(text.starts_with("its test replica has failed (") && !text.contains("Add a node"), "{text}");
 }

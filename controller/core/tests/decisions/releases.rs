@@ -140,7 +140,7 @@ fn applying_the_earlier_file_again_changes_nothing_that_runs() {
 #[test]
 fn a_full_node_keeps_its_only_good_replica() {
     let mut cluster = TestCluster::new(Config::default());
-    cluster.join("n1", resources(500, 1_024), BTreeMap::new());
+    cluster.join("n1", resources(500, 128), BTreeMap::new());
     cluster.request(apply(revision("good", 1)));
     cluster.run(Millis(8_000));
     let before = cluster.running(cluster.app("web"));
@@ -149,7 +149,7 @@ fn a_full_node_keeps_its_only_good_replica() {
     assert_eq!(cluster.running(cluster.app("web")), before);
     let row = cluster.core.view().app(cluster.app("web")).expect("it is declared");
     let release = row.release.expect("the release waits for room").text;
-    assert!(release.contains("too little CPU"), "{release}");
+    assert!(release.contains("too little memory"), "{release}");
 }
 
 #[test]

@@ -8,10 +8,10 @@ use bellows_types::{AppId, Resources, Timestamp};
 
 use super::offers::{Cost, Offer};
 use crate::autoscale::callers::{callees_of, callers_of};
+use crate::capacity::borrowing::may_start_on_borrowed_cpu;
 use crate::capacity::ledger::NodeLedger;
 use crate::capacity::ranks::AppRanks;
 use crate::context::ClusterView;
-use crate::plan::start::may_start_on_borrowed_cpu;
 use crate::state::app::AppStatus;
 use crate::state::bookings::{BookingId, BookingPurpose};
 
@@ -86,7 +86,9 @@ impl AppClaims {
         for (id, booking) in view.state.bookings.of_app(app).filter(|(_, one)| one.purpose != BookingPurpose::Volume) {
             let Share { pledged, missing, .. } = NodeLedger::of(view, id.node).shares[&id];
             let has_sources = pledged != Resources::default();
-            let is_short = missing != Resources::default() && !may_start_on_borrowed_cpu(view, app, id.node, missing);
+            let is_trial = booking.purpose == BookingPurpose::Trial;
+            let is_short =
+                missing != Resources::default() && !may_start_on_borrowed_cpu(view, app, is_trial, id.node, missing);
             // The app has been planned since the booking was made, so it would have started if it could.
             let is_stuck = is_short || (!has_sources && booking.since < view.now);
             let is_late = has_sources && view.now >= booking.since + LATE_AFTER;

@@ -15,8 +15,9 @@ use bellows_types::capacity::LATE_AFTER;
 use bellows_types::{AppId, AppSpec, CpuMilli, Millis, NodeId, Resources, Timestamp};
 
 use super::eviction::replace_own_replica;
-use super::start::{lends_cpu, may_borrow_cpu, with_request};
+use super::start::with_request;
 use crate::autoscale::evaluate::lower_wanted;
+use crate::capacity::borrowing::{lends_cpu, may_borrow_cpu};
 use crate::capacity::ledger::NodeLedger;
 use crate::context::{ClusterView, LeaderContext};
 use crate::placement::filters::lacks_only_room;
@@ -160,7 +161,7 @@ fn is_required(ctx: &mut LeaderContext<'_>, claim: Claim) -> bool {
     let lacks_capacity = status.unplaced.as_ref().is_some_and(|unplaced| unplaced.rejected_nodes > 0);
     let (needed, counts) = (ctx.view().needed(claim.app), status.counts);
     if lacks_capacity {
-        let why = "the cluster is full, and the unplaced replicas are not required now";
+        let why = "the replicas that found no node are not required now";
         lower_wanted(ctx, claim.app, needed.max(counts.staying() + ctx.state.bookings.replicas_of(claim.app)), why);
     }
     lacks_capacity && !claim.rank.is_unused() && (claim.is_trial || needed > counts.current)
@@ -183,7 +184,8 @@ fn find(ctx: &mut LeaderContext<'_>, search: &mut Search, claim: Claim) -> Optio
         search.count_chain(view, chain);
         let need = Need { claim, size: spec.resources, borrows_cpu: false, home, chain, suits: &suits };
         let found = (class.class.eligible() > 0).then(|| search.find(view, &need))?;
-        if found.is_some() || !claim.is_first || !may_borrow_cpu(view, app) || spec.resources.cpu == CpuMilli(0) {
+        let may_borrow = || (claim.is_first || claim.is_trial) && may_borrow_cpu(view, app, claim.is_trial);
+        if found.is_some() || !may_borrow() || spec.resources.cpu == CpuMilli(0) {
             return found;
         }
         let lends = |node| {
