@@ -31,10 +31,11 @@ fn sixteen_seeds_keep_the_rules() {
     }
 }
 
-/// 104: a borrower was evicted again and again. 958: so was a start beside a wake without capacity.
+/// 104: a borrower was evicted again and again. 958: so was a start beside a wake without capacity. 385: a node's drain
+/// reaches its deadline while an evicted worker finishes its job.
 #[test]
 fn seeds_that_once_failed() {
-    for seed in [104, 958] {
+    for seed in [104, 385, 958] {
         let report = run(seed..seed + 1, InjectedBug::None);
         assert!(report.holds(), "{report}");
     }

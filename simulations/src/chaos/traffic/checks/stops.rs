@@ -108,6 +108,7 @@ impl Simulation {
             running.retired.as_ref().is_some_and(|(since, _)| since + app.spec.drain_deadline.0 <= self.now);
         let holds = !is_known
             || !by_autoscaler
+            || running.is_past_drain_deadline
             || (running.is_preempted && has_had_time)
             || (is_released && app.record.was_changed);
         self.require_of_app(holds, 41, running.app, || format!("{} is stopped with its busy mark", attempt.0));
