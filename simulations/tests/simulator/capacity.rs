@@ -32,10 +32,11 @@ fn sixteen_seeds_keep_the_rules() {
 }
 
 /// 104: a borrower was evicted again and again. 958: so was a start beside a wake without capacity. 385: a node's drain
-/// reaches its deadline while an evicted worker finishes its job.
+/// reaches its deadline while an evicted worker finishes its job. 1849: the capacity of a displaced booking went to an
+/// older one.
 #[test]
 fn seeds_that_once_failed() {
-    for seed in [104, 385, 958] {
+    for seed in [104, 385, 958, 1849] {
         let report = run(seed..seed + 1, InjectedBug::None);
         assert!(report.holds(), "{report}");
     }

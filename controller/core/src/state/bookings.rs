@@ -10,7 +10,9 @@ use super::cluster::ClusterState;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct BookingId {
     pub node: NodeId,
-    /// Older bookings have lower numbers, and get their capacity first.
+    /// The lowest gets its capacity first. It is the booking's own number, or the place of one that it has displaced.
+    place: u64,
+    /// Older bookings have lower numbers.
     number: u64,
 }
 
@@ -58,9 +60,9 @@ pub struct Bookings {
 }
 
 impl Bookings {
-    fn insert(&mut self, node: NodeId, booking: Booking) {
+    fn insert(&mut self, node: NodeId, place: Option<u64>, booking: Booking) {
         self.last_number += 1;
-        let id = BookingId { node, number: self.last_number };
+        let id = BookingId { node, place: place.unwrap_or(self.last_number), number: self.last_number };
         self.by_app.entry(booking.app).or_default().insert(id);
         self.all.insert(id, booking);
         self.changed.insert(node);
@@ -90,9 +92,9 @@ impl Bookings {
         self.all.iter().map(|(id, booking)| (*id, booking))
     }
 
-    /// Returns a node's bookings, oldest first.
+    /// Returns a node's bookings, in the order in which they get capacity.
     pub fn on(&self, node: NodeId) -> impl Iterator<Item = (BookingId, &Booking)> {
-        let ids = BookingId { node, number: 0 }..=BookingId { node, number: u64::MAX };
+        let ids = BookingId { node, place: 0, number: 0 }..=BookingId { node, place: u64::MAX, number: u64::MAX };
         self.all.range(ids).map(|(id, booking)| (*id, booking))
     }
 
@@ -117,9 +119,14 @@ impl Bookings {
 
 impl ClusterState {
     pub fn book(&mut self, node: NodeId, booking: Booking) {
+        self.book_in_place_of(node, None, booking);
+    }
+
+    /// At the end of the list, a booking would lose the capacity of `displaced` to an older one that lacks some.
+    pub fn book_in_place_of(&mut self, node: NodeId, displaced: Option<BookingId>, booking: Booking) {
         let Some(status) = self.node_mut(node) else { return };
         status.booked += booking.size;
-        self.bookings.insert(node, booking);
+        self.bookings.insert(node, displaced.map(|id| id.place), booking);
         self.node_load_changed(node);
     }
 

@@ -18,10 +18,14 @@ use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 
 pub fn book(ctx: &mut LeaderContext<'_>, claim: Claim, choice: Choice) {
     let mut sources: Vec<ReplicaId> = Vec::new();
+    let mut displaced: Vec<BookingId> = Vec::new();
     for offer in &choice.taken {
         match offer.holder {
             Holder::Leaving(id) => sources.push(id),
-            Holder::Booking(id) => sources.extend(ctx.state.cancel_booking(id).into_iter().flat_map(|one| one.sources)),
+            Holder::Booking(id) => {
+                displaced.push(id);
+                sources.extend(ctx.state.cancel_booking(id).into_iter().flat_map(|one| one.sources));
+            }
             Holder::Replica(slot) => {
                 sources.push(ctx.state.replicas.at(slot).id);
                 evict(ctx, claim, offer, slot);
@@ -49,7 +53,8 @@ pub fn book(ctx: &mut LeaderContext<'_>, claim: Claim, choice: Choice) {
 
     let purpose = if claim.is_trial { BookingPurpose::Trial } else { BookingPurpose::Replica };
     let retries = claim.overdue.map_or(0, |overdue| overdue.retries.saturating_add(overdue.is_late.into()));
-    ctx.state.book(choice.node, Booking { sources, retries, ..Booking::new(claim.app, purpose, size, ctx.now) });
+    let booking = Booking { sources, retries, ..Booking::new(claim.app, purpose, size, ctx.now) };
+    ctx.state.book_in_place_of(choice.node, displaced.into_iter().min(), booking);
     ctx.state.hold_requests_longer(claim.app);
     ctx.state.to_plan.insert(claim.app);
 }
