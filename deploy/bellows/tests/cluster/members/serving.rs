@@ -11,7 +11,8 @@ use crate::support::local_cluster::Local;
 use crate::support::machine;
 use crate::traffic::faults::{APP, Load, served};
 
-#[test]
+/// It runs alone, because a restarted agent must be back before its node counts as lost.
+#[test(alone)]
 fn a_released_cluster_grows_to_three_and_loses_its_founder_under_load() {
     machine(&["busybox", "nft"]);
     let mut group = Controllers::new();
