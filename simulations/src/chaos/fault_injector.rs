@@ -141,11 +141,13 @@ impl Simulation {
 
     fn fail_controller(&mut self) {
         let leader = self.leader().filter(|_| self.fault_injector.random.permille(600));
-        let controller = leader.unwrap_or_else(|| self.random_controller());
+        let drawn = leader.unwrap_or_else(|| self.random_controller());
+        // A crash would rarely meet an unsynced write by chance.
+        let controller = self.controllers.iter().position(|one| one.disk.unsynced() > 0).unwrap_or(drawn);
         if !self.controllers[controller].up() {
             return;
         }
-        self.counts.count(if leader.is_some() { "leaders crashed" } else { "controllers crashed" });
+        self.counts.count(if leader == Some(controller) { "leaders crashed" } else { "controllers crashed" });
         self.event_log.note(self.now, "controller crashes", controller as u64, 0);
         self.crash_controller(controller);
         if self.fault_injector.random.permille(500) {
