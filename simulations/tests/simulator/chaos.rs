@@ -153,7 +153,7 @@ fn quotas_hold_and_honest_nodes_prove_all_their_replicas() {
     use chaos::SimulatedWorkload::{Jobs, Scaling, Traffic};
     let changed = "users and quotas changed";
     for (workload, seeds, must_happen) in
-        [(Scaling, 4..8, "event: at quota"), (Traffic, 0..2, changed), (Jobs, 0..4, changed)]
+        [(Scaling, 0..4, "event: at quota"), (Traffic, 0..2, changed), (Jobs, 0..4, changed)]
     {
         let report =
             chaos::run(seeds, &ChaosOptions { workload, accounts: true, standby: true, ..ChaosOptions::default() });
