@@ -17,8 +17,8 @@ use bellows_types::reason::{ROOM, Reason};
 /// The reason for the end of a good replica that was not ready when a trial needed its place.
 pub const UNREADY_FOR_TRIAL: &str = "unready_for_trial";
 
-/// Retires an old replica for a new one, a test replica or a `before_release` run, and returns it. Call it when no lower
-/// rank has capacity to give.
+/// Retires an old replica for a new one, a test replica or a `before_release` run, and returns it. Call it when no
+/// lower rank has capacity to give.
 pub fn replace_own_replica(ctx: &mut LeaderContext<'_>, app: AppId, is_trial: bool) -> Option<ReplicaSlot> {
     match ctx.model.app_waiting_for_run(app) {
         Some(released) => evict_for_run(ctx, app, released),
