@@ -46,7 +46,10 @@ fn evict_for_rollout(ctx: &mut LeaderContext<'_>, declared: &App) -> Option<Repl
 
 /// Retires at most one replica for each revision, and none after a test replica has failed.
 pub fn evict_for_trial(ctx: &mut LeaderContext<'_>, declared: &App) -> Option<ReplicaSlot> {
-    ctx.state.apps.get(&declared.id).filter(|status| !status.trial.evicted && status.trial.backoff.delay.level == 0)?;
+    let trial = &ctx.state.apps.get(&declared.id)?.trial;
+    if trial.evicted || trial.backoff.delay.level > 0 {
+        return None;
+    }
     let slot = evict_good_replica(ctx, declared)?;
     let trial = &mut ctx.state.apps.get_mut(&declared.id)?.trial;
     (trial.replaces_one, trial.evicted) = (true, true);
@@ -55,7 +58,10 @@ pub fn evict_for_trial(ctx: &mut LeaderContext<'_>, declared: &App) -> Option<Re
 
 /// The run has the rank of its app, so it must book the capacity before the app takes that back.
 fn evict_for_run(ctx: &mut LeaderContext<'_>, run: AppId, released: &App) -> Option<ReplicaSlot> {
-    let slot = (!ctx.state.bookings.has_app(run)).then(|| evict_good_replica(ctx, released))??;
+    if ctx.state.bookings.has_app(run) {
+        return None;
+    }
+    let slot = evict_good_replica(ctx, released)?;
     let Replica { id, node, .. } = *ctx.state.replicas.at(slot);
     let booking = Booking::new(run, BookingPurpose::Replica, released.current.spec.resources, ctx.now);
     ctx.state.book(node, Booking { sources: vec![id], ..booking });
@@ -66,8 +72,10 @@ fn evict_for_run(ctx: &mut LeaderContext<'_>, run: AppId, released: &App) -> Opt
 /// Retires one replica for a revision that is not known to work, if that replica does not serve or others keep serving.
 fn evict_good_replica(ctx: &mut LeaderContext<'_>, declared: &App) -> Option<ReplicaSlot> {
     let counts = ctx.state.apps.get(&declared.id)?.counts;
+    if counts.retiring + counts.stopping + counts.held > 0 {
+        return None;
+    }
     let may_go: VictimFilter = match counts.current == counts.current_ready {
-        _ if counts.retiring + counts.stopping + counts.held > 0 => return None,
         true if counts.current_ready < 2 || counts.outdated > 0 => return None,
         true => |_, replica| may_retire(replica),
         false => is_failing,
