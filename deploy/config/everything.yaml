@@ -75,6 +75,7 @@ hold:                     # requests that each node queues while no replica can 
   bytes: 16Mi             # size of their bodies together; default 16Mi
   time: 10s               # for each request; default 10s
 slow_start: 5s            # time over which a new replica's share of requests grows to its full size; default 0s
+sticky: {header: X-User}  # sends the requests of a session to one replica; also `cookie`
 
 egress: true              # allow connections to other machines; default false. Other replicas and the node itself are never reachable
 security:                 # default: no changes
@@ -87,6 +88,7 @@ stop_signal: QUIT         # default: the image's, or TERM
 stop_grace: 10s           # time between SIGTERM and SIGKILL; default 10s
 drain_deadline: 2m        # how long a replica may finish its requests before it is stopped; default 2m
 min_ready: 10s            # how long a replica of a new revision must stay ready before the others are replaced; default 5s
+stop_on_errors: false     # a rollout goes on although the new revision fails more requests; default true
 rollback_after: 10m       # a new revision that does not work within this time is rolled back; default never
 strategy: recreate        # all old replicas are stopped before a new one starts; default rolling
 before_release:           # must succeed once before a new revision starts

@@ -14,7 +14,7 @@ use super::image_build::{self, ImageBuild};
 use super::scalars::{NOT_BLANK, duration, name, non_empty_text};
 use super::value_format::ValueFormat;
 use super::yaml::{Position, YamlNode};
-use super::{container, health, jobs, mounts, placement, policy, ports, print, resources, security, traffic};
+use super::{canary, container, health, jobs, mounts, placement, policy, ports, print, resources, security, traffic};
 
 const DESCRIPTION: &str =
     "A Bellows app. It has at most 256 KiB, each list and mapping at most 1,024 elements, an app file at most 4 MiB";
@@ -22,9 +22,9 @@ const DESCRIPTION: &str =
 /// Fields that are missing here are printed at the position at which they are added.
 pub const PRINT_ORDER: &str = "name tenant project kind labels image build command args env schedule retries deadline replicas policy resources \
     user workdir hostname extra_hosts read_only init shm_size ulimits sysctls security \
-    ports all_ports aliases routes concurrency hold slow_start allow egress files secrets volumes host_folders tmpfs \
+    ports all_ports aliases routes concurrency hold slow_start sticky allow egress files secrets volumes host_folders tmpfs \
     health logs prometheus constraints spread max_per_node priority disruption_budget stop_signal stop_grace drain_deadline \
-    depends_on before_release strategy min_ready rollback_after when_cut_off";
+    depends_on before_release strategy min_ready canary stop_on_errors rollback_after when_cut_off";
 
 thread_local! {
     /// The format of one document.
@@ -137,4 +137,5 @@ fn add_time_fields(app: &mut BlockFormat<AppSpec>) {
         .describe("How long a replica of a new revision must stay ready before the others are replaced [default: 5s]");
     app.field("rollback_after", duration(bounds::ROLLBACK_AFTER_MS, "5m").optional(), |app| &mut app.rollback_after_ms)
         .describe("A new revision that does not work within this time is rolled back [default: never]");
+    canary::add_fields(app);
 }

@@ -17,7 +17,7 @@ use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
 
 const ONLY_FOR_JOBS: [&str; 3] = ["schedule", "retries", "deadline"];
-pub const ONLY_FOR_SERVICES: [&str; 19] = [
+pub const ONLY_FOR_SERVICES: [&str; 22] = [
     "replicas",
     "policy",
     "ports",
@@ -27,6 +27,7 @@ pub const ONLY_FOR_SERVICES: [&str; 19] = [
     "concurrency",
     "hold",
     "slow_start",
+    "sticky",
     "allow",
     "health",
     "prometheus",
@@ -34,6 +35,8 @@ pub const ONLY_FOR_SERVICES: [&str; 19] = [
     "max_per_node",
     "disruption_budget",
     "min_ready",
+    "canary",
+    "stop_on_errors",
     "rollback_after",
     "before_release",
     "strategy",

@@ -36,6 +36,7 @@
 mod app;
 mod block;
 mod block_format;
+mod canary;
 mod collections;
 pub mod compose;
 mod container;
@@ -78,6 +79,7 @@ use bellows_proto::types::AppSpec;
 pub use block::Problem;
 pub use image_build::{BuildNetwork, BuildSecret, ImageBuild};
 pub use pools::parse_pools;
+pub use print::changed_fields;
 pub use print::is_terminal_control;
 pub use schema::AppSchema;
 

@@ -89,3 +89,15 @@ pub fn text_lines(content: &str) -> String {
         None => text(content),
     }
 }
+
+/// Returns the top-level fields in which two printed app files differ.
+pub fn changed_fields(before: &str, after: &str) -> Vec<String> {
+    // One line for each top-level field.
+    let fields =
+        |file: &str| file.replace("\n ", " ").lines().map(str::to_owned).collect::<std::collections::BTreeSet<_>>();
+    let lines = &fields(before) ^ &fields(after);
+    let names = lines.iter().filter_map(|line| line.trim_start_matches("# ").split(':').next());
+    let mut changed: Vec<String> = names.map(str::to_owned).collect();
+    changed.dedup();
+    changed
+}

@@ -1,18 +1,23 @@
-//! How requests reach an app: `routes`, `concurrency`, `hold` and `slow_start`.
+//! How requests reach an app: `routes`, `concurrency`, `hold`, `slow_start` and `sticky`.
 
 use bellows_proto::types::policy::Reading;
-use bellows_proto::types::{AppSpec, Concurrency, Hold, app_spec};
+use bellows_proto::types::sticky::By;
+use bellows_proto::types::{AppSpec, Concurrency, Hold, Sticky, app_spec};
+use bellows_types::app::sticky::is_sticky_name;
 use bellows_types::app::{HoldLimits, bounds};
+use serde_json::json;
 
 use super::block::{Block, Problems};
 use super::block_format::BlockFormat;
 use super::routes::routes;
-use super::scalars::{duration, integer, size};
+use super::scalars::{duration, integer, keyword, non_empty_text, size};
 use super::value_format::ValueFormat;
+use super::yaml::YamlValue;
 
 /// Concurrent requests of a replica, without a limit and a policy.
 const DEFAULT_TARGET: u32 = 100;
 const CONCURRENCY: &str = "Concurrent requests of each replica";
+const STICKY_NAME_COMPLAINT: &str = "is not a valid name; use 1 to 64 letters, digits, \"-\" and \"_\"";
 const HOLD: &str = "Requests that each node queues while no replica can take them";
 
 /// `app` must have the fields `ports` and `policy`.
@@ -26,6 +31,8 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
         .describe(HOLD);
     app.field("slow_start", duration(bounds::SLOW_START_MS, "5s"), |app| &mut app.slow_start_ms)
         .describe("Time over which a new replica's share of requests grows to its full size [default: 0s]");
+    app.field("sticky", sticky().optional(), |app| &mut app.sticky)
+        .describe("Send all requests of a session to one replica: `cookie`, or the name of a cookie or a header field");
     app.rule(|app, block, problems| {
         app.concurrency = with_default_target(app.concurrency, app);
         if app.ports.is_empty() && request_target(app).is_some() {
@@ -99,6 +106,38 @@ fn concurrency() -> ValueFormat<Concurrency> {
         .field("target", requests(), |concurrency| &mut concurrency.target)
         .describe("Deprecated, and has no effect; use `policy.concurrency.target`");
     block.build().named("Concurrency", CONCURRENCY)
+}
+
+fn sticky() -> ValueFormat<Sticky> {
+    let name = || non_empty_text("^[A-Za-z0-9_-]{1,64}$").only(is_sticky_name, STICKY_NAME_COMPLAINT);
+    let mut block = BlockFormat::<Sticky>::new("`cookie`, or one field, for example {header: X-User}");
+    let cookie = |sticky: &Sticky| match &sticky.by {
+        Some(By::Cookie(name)) if !name.is_empty() => Some(name.clone()),
+        _ => None,
+    };
+    block
+        .mapped_field("cookie", name(), cookie, |sticky, name| sticky.by = Some(By::Cookie(name)))
+        .describe("Name of the cookie that Bellows sets [default: `bellows-` and the app's name]");
+    let header = |sticky: &Sticky| match &sticky.by {
+        Some(By::Header(name)) => Some(name.clone()),
+        _ => None,
+    };
+    block
+        .mapped_field("header", name(), header, |sticky, name| sticky.by = Some(By::Header(name)))
+        .describe("Name of a header field in which clients send the id of their session or user");
+    block.rule(|_, block, problems| {
+        if block.has("cookie") == block.has("header") {
+            let message = "sticky: set either `cookie` or `header`, or write `sticky: cookie`";
+            problems.add(block.position_of("header"), "sticky", message);
+        }
+    });
+    let default_cookie = Sticky { by: Some(By::Cookie(String::new())) };
+    let one_field = json!({ "minProperties": 1, "maxProperties": 1 });
+    block
+        .build()
+        .with_schema(one_field)
+        .named("Sticky", "What identifies a session")
+        .or_short(|value| matches!(value, YamlValue::Text(_)), keyword(&[("cookie", default_cookie)]))
 }
 
 fn default_hold() -> Hold {

@@ -63,6 +63,9 @@ pub const ACCOUNTS: &str = "accounts";
 pub const APP_LOGS: &str = "app-logs";
 /// `prometheus`, `PortForward`, and their calls to agents.
 pub const REPLICA_PORTS: &str = "replica-ports";
+/// `canary`, `ignore_errors`, `Promote`, and an ingress that divides requests by `AppRoutes.canary_permille`.
+pub const CANARIES: &str = "canaries";
+pub const STICKY: &str = "sticky";
 
 /// What the last release without named capabilities understands. The one before it understands none of them.
 pub const BEFORE_NAMES: [&str; 11] = [
@@ -79,7 +82,9 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 27] = [
+const SINCE_NAMES: [&str; 29] = [
+    CANARIES,
+    STICKY,
     RANKS,
     APP_LOGS,
     REPLICA_PORTS,
@@ -168,6 +173,8 @@ impl AppSpec {
             (STANDBY, self.standby().is_some()),
             (JOBS, self.kind != AppKind::Service),
             (RELEASE_RULES, self.release != ReleaseRules::default()),
+            (CANARIES, !self.release.canary.is_empty() || self.release.ignores_errors),
+            (STICKY, self.traffic.sticky.is_some()),
             (PROJECTS, self.names != AppNames::default()),
             (MOUNT_OPTIONS, self.mounts.list_with_options().is_some()),
             (SCRATCH_ON_DISK, self.limits.scratch_on_disk),

@@ -1,6 +1,6 @@
 //! Feature levels. A cluster stores the data of a level only when all its controllers can read it.
 //!
-//! A release adds at most one level, for all its new data. Version 0.4 gets level 11 with its first such change.
+//! A release adds at most one level, for all its new data.
 
 /// Several controllers.
 pub const GROUP: u32 = 1;
@@ -22,6 +22,8 @@ pub const PROJECTS: u32 = 8;
 pub const ACCOUNTS: u32 = 9;
 /// The blocks `logs` and `prometheus` of apps. The highest level of version 0.3.
 pub const OBSERVABILITY: u32 = 10;
+/// Canaries, sticky sessions, and stopped or deferred rollouts.
+pub const ROLLOUTS: u32 = 11;
 
 /// The highest level of this version.
-pub const LATEST: u32 = OBSERVABILITY;
+pub const LATEST: u32 = ROLLOUTS;

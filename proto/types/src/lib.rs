@@ -15,6 +15,7 @@ pub mod image_name;
 pub mod log_pattern;
 pub mod metric_reading;
 pub mod order;
+pub mod outcomes;
 pub mod pool;
 pub mod ports;
 pub mod reason;

@@ -84,6 +84,16 @@ pub struct Resources {
     pub memory: Bytes,
 }
 
+impl Permille {
+    /// Returns for example `5 %` or `0.5 %`.
+    pub fn percent(self) -> String {
+        match self.0 % 10 {
+            0 => format!("{} %", self.0 / 10),
+            tenths => format!("{}.{tenths} %", self.0 / 10),
+        }
+    }
+}
+
 impl Resources {
     /// Returns whether `self` fits into `room` in every dimension.
     pub fn fits(&self, room: &Self) -> bool {

@@ -63,6 +63,8 @@ pub const PORT: Bounds = bounds(1, 65_535);
 pub const STOP_GRACE_MS: Bounds = bounds(0, DAY_MS);
 pub const DRAIN_DEADLINE_MS: Bounds = bounds(0, DAY_MS);
 pub const MIN_READY_MS: Bounds = bounds(0, DAY_MS);
+pub const CANARY_PERMILLE: Bounds = bounds(1, 1_000);
+pub const CANARY_STEP_MS: Bounds = bounds(SECOND_MS, 30 * DAY_MS);
 pub const ROLLBACK_AFTER_MS: Bounds = bounds(SECOND_MS, DAY_MS);
 pub const IDLE_GRACE_MS: Bounds = bounds(0, DAY_MS);
 /// At least one heartbeat: less would stop replicas whenever a packet is late.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::bounds::{self, is_name};
 use super::container::OWN_ADDRESS;
 use super::validate::{NAME_RULE, Validator, number};
-use super::{AppNames, AppSpec, HealthChecks, Scale, Traffic};
+use super::{AppNames, AppSpec, CanaryStep, HealthChecks, Scale, Traffic};
 use crate::units::Millis;
 
 pub const MAX_DEPENDENCIES: usize = 64;
@@ -67,6 +67,12 @@ pub struct ReleaseRules {
     /// Names of apps of the tenant. Services must be ready, and jobs must have completed.
     pub depends_on: Vec<String>,
     pub before: Option<BeforeRelease>,
+    /// Empty: the rollout starts as soon as the test replica has passed.
+    #[serde(default)]
+    pub canary: Vec<CanaryStep>,
+    /// The app file has `stop_on_errors: false`.
+    #[serde(default)]
+    pub ignores_errors: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod bounds;
+pub mod canary;
 pub mod certificates;
 pub mod container;
 pub mod files;
@@ -21,6 +22,7 @@ pub mod scale;
 pub mod schedule;
 pub mod security;
 pub mod standby;
+pub mod sticky;
 pub mod traffic;
 pub mod validate;
 #[cfg(feature = "wire")]
@@ -31,6 +33,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use access::EgressRule;
+pub use canary::CanaryStep;
 pub use certificates::{CertificateScope, CertificateSource};
 pub use container::{ContainerOptions, Ulimit};
 pub use health::{CheckAction, HealthCheck, HealthChecks};
@@ -46,6 +49,7 @@ pub use scale::{Autoscaling, Scale, ScalingPolicy, ScalingRate};
 pub use schedule::ScheduleWindow;
 pub use security::SecurityOptions;
 pub use standby::{StandbyMode, StandbyPolicy, StandbyTerms, WarmUpRequest};
+pub use sticky::Sticky;
 pub use traffic::{FallbackReplica, HoldLimits, Port, Protocol, Route, RouteTimeouts, Traffic};
 pub use validate::{FieldError, NAME_RULE};
 #[cfg(feature = "wire")]
@@ -195,6 +199,20 @@ impl AppSpec {
         fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
     }
 
+    /// The same for feature level `ROLLOUTS`.
+    pub fn field_of_rollouts_level(&self) -> Option<&'static str> {
+        let fields = [
+            ("canary", !self.release.canary.is_empty()),
+            ("stop_on_errors", self.release.ignores_errors),
+            ("sticky", self.traffic.sticky.is_some()),
+        ];
+        fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
+    }
+
+    pub fn has_http_port(&self) -> bool {
+        self.ports.iter().any(|port| port.protocol != Protocol::Tcp)
+    }
+
     pub fn schedule(&self) -> &[ScheduleWindow] {
         match &self.scale {
             Scale::Auto(bounds) => &bounds.schedule,
@@ -235,6 +253,8 @@ impl AppSpec {
         same_rules.names.aliases.clone_from(&self.names.aliases);
         same_rules.observability = self.observability.clone();
         same_rules.release.recreates = self.release.recreates;
+        same_rules.release.canary.clone_from(&self.release.canary);
+        same_rules.release.ignores_errors = self.release.ignores_errors;
         same_rules.release.depends_on.clone_from(&self.release.depends_on);
         if let (AppKind::Job(other), Some(own)) = (&mut same_rules.kind, self.job()) {
             other.clone_from(own);

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::bounds::{self, is_host, is_path_prefix};
 use super::request_match::{MAX_REQUEST_MATCHES, RequestMatch};
 use super::validate::{Validator, number};
-use super::{AppSpec, CertificateSource, Scale, ScalingPolicy};
+use super::{AppSpec, CertificateSource, Scale, ScalingPolicy, Sticky};
 use crate::ids::{NodeId, ReplicaId};
 use crate::units::{Bytes, Millis};
 
@@ -20,6 +20,8 @@ pub struct Traffic {
     pub hold: HoldLimits,
     /// A new replica's share of requests grows over this time.
     pub slow_start: Millis,
+    #[serde(default)]
+    pub sticky: Option<Sticky>,
 }
 
 /// One of the few ready replicas of an app that every node knows, so that it can reach the app without a leader.
@@ -303,11 +305,13 @@ mod wire {
             concurrency: Option<proto::Concurrency>,
             hold: Option<proto::Hold>,
             slow_start_ms: u64,
+            sticky: Option<proto::Sticky>,
         ) -> Result<Self, InvalidField> {
             let proto::Concurrency { limit, target } = concurrency.unwrap_or_default();
             let hold = hold.map_or_else(HoldLimits::default, Into::into);
             let routes = convert_all("routes", routes)?;
-            Ok(Self { routes, limit, target, hold, slow_start: Millis(slow_start_ms) })
+            let sticky = sticky.map(TryInto::try_into).transpose()?;
+            Ok(Self { routes, limit, target, hold, slow_start: Millis(slow_start_ms), sticky })
         }
     }
 

@@ -99,6 +99,8 @@ impl AppSpec {
         self.validate_standby(&mut validator);
         self.validate_kind(&mut validator);
         self.validate_release(&mut validator);
+        self.validate_canary(&mut validator);
+        self.validate_sticky(&mut validator);
         self.names.validate(&mut validator);
         self.health.validate(&mut validator);
         self.security.validate(&mut validator);
