@@ -74,6 +74,7 @@ pub(crate) fn wire_traffic(
         refused: demand.refused,
         metered: Some(demand.metered.into()),
         callers: demand.callers.iter().map(|caller| caller.0).collect(),
+        outcomes: demand.outcomes.into_iter().map(Into::into).collect(),
         last_refused: demand.last_refusal.map(|(why, ago)| wire::RefusedRequest { why, ago_ms: ago.0 }),
     };
     let replica = |(id, in_flight): (ReplicaId, u32)| wire::ReplicaTraffic { id: Some(id.into()), in_flight };

@@ -1,7 +1,8 @@
 //! The demand at this node's ingress, on its way to the leader, and the routes that this node is subscribed to.
 
 use bellows_types::Allowance;
-use bellows_types::reason::TRIAL;
+use bellows_types::outcomes::ReplicaOutcomes;
+use bellows_types::reason::{TRIAL, TRIAL_ON_BORROWED_CPU};
 use bellows_types::request_totals::MeteredRequests;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +36,9 @@ pub struct AppDemand {
     /// See `Demand::callers`.
     #[serde(default)]
     pub callers: Vec<AppId>,
+    /// The results of requests since the previous report.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outcomes: Vec<ReplicaOutcomes>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,6 +67,8 @@ pub(crate) struct LocalDemand {
     oldest_held: Option<Timestamp>,
     metered: MeteredRequests,
     callers: Vec<AppId>,
+    /// Not reported yet. Empty without a session, because a later leader must not judge a revision by old results.
+    outcomes: BTreeMap<ReplicaId, ReplicaOutcomes>,
     /// Totals at the beginning of the session. The leader receives the difference.
     reported_from: Totals,
     changed_at: Timestamp,
@@ -79,7 +85,7 @@ impl LocalDemand {
         Totals { arrivals: self.arrivals, refused: self.refused.count }
     }
 
-    fn report(&self, now: Timestamp) -> AppDemand {
+    fn take_report(&mut self, now: Timestamp) -> AppDemand {
         let refused = self.refused.count.saturating_sub(self.reported_from.refused);
         AppDemand {
             held: self.held,
@@ -89,6 +95,7 @@ impl LocalDemand {
             refused,
             metered: self.metered,
             callers: self.callers.clone(),
+            outcomes: std::mem::take(&mut self.outcomes).into_values().collect(),
             last_refusal: (refused > 0).then(|| (self.refused.why.clone(), now - self.refused.at)),
         }
     }
@@ -124,7 +131,11 @@ impl AgentCore {
         (local.refused, local.forwarded) = (demand.refused, demand.forwarded);
         local.metered = demand.metered;
         local.callers = demand.callers;
+        for outcomes in demand.outcomes.into_iter().filter(|_| self.session.is_some()) {
+            local.outcomes.entry(outcomes.replica).and_modify(|earlier| earlier.add(outcomes)).or_insert(outcomes);
+        }
         if (local.held, local.forwarded, local.totals(), local.metered) != before
+            || !local.outcomes.is_empty()
             || self.demand.subscribe.contains(&app)
         {
             local.changed_at = now;
@@ -179,7 +190,7 @@ impl AgentCore {
         if changed.is_empty() && changed_replicas.is_empty() {
             return;
         }
-        let demand_of = |app: &AppId| Some((*app, self.demand.apps.get(app)?.report(now)));
+        let demand_of = |app: &AppId| Some((*app, self.demand.apps.get_mut(app)?.take_report(now)));
         let requests_of = |id: &ReplicaId| Some((*id, self.replicas.get(id)?.observed.activity.requests()));
         let apps = changed.iter().filter_map(demand_of).collect();
         let replicas = changed_replicas.iter().filter_map(requests_of).collect();
@@ -188,7 +199,9 @@ impl AgentCore {
 
     pub fn was_started_for_trial(&self, id: ReplicaId) -> bool {
         // The leader puts only replicas of the serving revision into standby.
-        let is_on_trial = |replica: &ManagedReplica| replica.reason.code == TRIAL && replica.standby.is_none();
+        let is_on_trial = |replica: &ManagedReplica| {
+            [TRIAL, TRIAL_ON_BORROWED_CPU].contains(&&*replica.reason.code) && replica.standby.is_none()
+        };
         self.replicas.get(&id).is_some_and(is_on_trial)
     }
 

@@ -2,18 +2,17 @@
 
 use super::balancer::DeclineReason;
 use super::eligibility::BackendOrigin;
+use super::outliers::{ReplicaHealth, pause};
 use super::route_table::RoutedApp;
 use super::update::Owner;
 use super::wake::{WAKE_TIMEOUT, WakeProgress};
 use crate::ids::ReplicaId;
 use crate::units::{Millis, Timestamp};
 
-/// Consecutive failures that eject a replica. A single one may be the request's own fault.
-const EJECTION_FAILURES: u32 = 3;
-/// Duration of the first ejection. Each following one takes twice as long.
-const BASE_EJECTION_TIME: Millis = Millis(1_000);
-/// Limits an ejection to 1 s << 5.
-const MAX_EJECTION_DOUBLINGS: u32 = 5;
+/// After this many failed connections in a row, a replica is avoided for a while.
+const MAX_FAILED_CONNECTIONS: u32 = 3;
+/// Requests for a new revision's replica that has answered nothing. One would not tell a hang from a long request.
+const TEST_REQUESTS: u32 = 3;
 /// Delay before an unreachable replica is tried again. One that is about to listen needs about as long.
 const RECONNECT_DELAY: Millis = Millis(5);
 /// The owner of a full replica reports when there is room. If that message is lost, the replica is tried again after this delay.
@@ -65,9 +64,13 @@ pub struct Backend {
     /// Requests that were sent before that and are not answered yet.
     sent_while_new: u32,
     ready_since: Option<Timestamp>,
-    consecutive_failures: u32,
-    ejections: u32,
-    ejected_until: Option<Timestamp>,
+    /// See `RoutedReplica::is_canary`.
+    pub(super) is_canary: bool,
+    pub(super) health: ReplicaHealth,
+    failed_connections: u32,
+    /// How often in a row it was avoided because no connection reached it, and until when.
+    times_unreachable: u32,
+    unreachable_until: Option<Timestamp>,
     /// Removed replicas stay known until their last request has ended.
     removed: bool,
 }
@@ -99,9 +102,11 @@ impl Backend {
             first_answer: None,
             sent_while_new: 0,
             ready_since: None,
-            consecutive_failures: 0,
-            ejections: 0,
-            ejected_until: None,
+            is_canary: false,
+            health: ReplicaHealth::default(),
+            failed_connections: 0,
+            times_unreachable: 0,
+            unreachable_until: None,
             removed: false,
         }
     }
@@ -189,6 +194,16 @@ impl Backend {
         self.routed || !self.trial
     }
 
+    pub(super) fn serves(&self) -> bool {
+        self.is_in_rotation() && self.is_released()
+    }
+
+    /// Tells whether it gets a request in its turn, however busy it is. A replica that hangs stays busy, and would never be judged.
+    pub(super) fn needs_test(&self) -> bool {
+        self.health.is_retest_due
+            || (self.is_canary && self.first_answer.is_none() && self.own_requests < TEST_REQUESTS)
+    }
+
     pub(super) fn is_in_rotation(&self) -> bool {
         self.ready && !self.parked && !self.excluded
     }
@@ -201,7 +216,11 @@ impl Backend {
     }
 
     /// Counts a request of this ingress's own clients.
-    pub(super) fn request_sent(&mut self) {
+    pub(super) fn request_sent(&mut self, now: Timestamp) {
+        self.health.is_retest_due = false;
+        if self.health.is_outlier() && self.health.is_probe_due(now) {
+            self.health.probe_sent(now);
+        }
         self.sent_while_new = self.unanswered_while_new() + u32::from(self.first_answer.is_none());
         self.own_requests += 1;
     }
@@ -225,8 +244,8 @@ impl Backend {
         self.excluded = app.zip(self.origin.as_ref()).is_some_and(|(app, origin)| !app.may_use(origin));
     }
 
-    pub(super) fn is_ejected(&self, now: Timestamp) -> bool {
-        self.ejected_until.is_some_and(|until| until > now)
+    pub(super) fn is_unreachable(&self, now: Timestamp) -> bool {
+        self.unreachable_until.is_some_and(|until| until > now)
     }
 
     /// Takes in a report about the replica. It may accept requests again that it declined before.
@@ -234,8 +253,8 @@ impl Backend {
         if ready && !self.ready {
             self.ready_since = Some(now);
             self.last_decline = None;
-            self.consecutive_failures = 0;
-            self.ejected_until = None;
+            self.failed_connections = 0;
+            self.unreachable_until = None;
         }
         (self.ready, self.parked, self.retry_at, self.removed) = (ready, parked, None, false);
     }
@@ -259,7 +278,7 @@ impl Backend {
             DeclineReason::NotWoken if self.is_in_rotation() => return,
             DeclineReason::Parked | DeclineReason::NotWoken => RECHECK_DELAY,
             DeclineReason::Unreachable | DeclineReason::NoLink(_) => {
-                self.failed(now);
+                self.connection_failed(now);
                 RECONNECT_DELAY
             }
         };
@@ -293,17 +312,18 @@ impl Backend {
         (age.0 * 1_000 / slow_start.0.max(1)).clamp(MIN_SLOW_START_SHARE, 1_000)
     }
 
-    pub(super) fn answered(&mut self) {
-        self.consecutive_failures = 0;
-        self.ejections = 0;
+    pub(super) fn was_reached(&mut self) {
+        self.failed_connections = 0;
+        self.times_unreachable = 0;
     }
 
-    pub(super) fn failed(&mut self, now: Timestamp) {
-        self.consecutive_failures += 1;
-        if self.consecutive_failures >= EJECTION_FAILURES {
-            self.consecutive_failures = 0;
-            self.ejected_until = Some(now + Millis(BASE_EJECTION_TIME.0 << self.ejections.min(MAX_EJECTION_DOUBLINGS)));
-            self.ejections = self.ejections.saturating_add(1);
+    /// No limit applies to the number of such replicas, because a failed node can have most of them.
+    fn connection_failed(&mut self, now: Timestamp) {
+        self.failed_connections += 1;
+        if self.failed_connections >= MAX_FAILED_CONNECTIONS {
+            self.failed_connections = 0;
+            self.unreachable_until = Some(now + pause(self.times_unreachable));
+            self.times_unreachable = self.times_unreachable.saturating_add(1);
         }
     }
 }

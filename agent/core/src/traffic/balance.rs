@@ -1,13 +1,16 @@
 //! Chooses the replica for a request.
 
 use super::backend::Backend;
-use super::update::TrafficPolicy;
 use crate::ids::ReplicaId;
 use crate::units::{Millis, Timestamp};
 
 /// Order of preference: the smallest rank gets the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// It is tried only when no other replica accepts the request.
+    is_unreachable: bool,
+    /// A replica that fails at once is always the least busy. After a failure it therefore waits until the others have had their turn.
+    is_ahead_of_turn: bool,
     /// Surplus replicas get requests last, so that they become idle and can be stopped.
     surplus: bool,
     /// In thousandths of a request. Slow replicas have more open requests and therefore get fewer new ones.
@@ -17,30 +20,34 @@ struct Rank {
     replica: ReplicaId,
 }
 
-impl Rank {
-    fn new(backend: &Backend, now: Timestamp, slow_start: Millis) -> Self {
-        Self {
-            surplus: backend.surplus,
-            load: backend.weighted_load(now, slow_start),
-            last_chosen: backend.last_chosen,
-            replica: backend.replica,
-        }
-    }
+pub(super) struct ChoiceTerms<'a> {
+    pub(super) now: Timestamp,
+    pub(super) limit: Option<u32>,
+    pub(super) slow_start: Millis,
+    /// Replicas that have declined this request.
+    pub(super) tried: &'a [ReplicaId],
+    /// Ejected replicas whose next probe is not due.
+    pub(super) paused: &'a [ReplicaId],
+    /// A replica whose latest request has a higher number has had its turn.
+    pub(super) turn_began: u64,
 }
 
 /// Returns the replica for the next request, or `None` if none accepts it.
-pub(super) fn choose<'a>(
-    backends: impl Iterator<Item = &'a Backend> + Clone,
-    policy: &TrafficPolicy,
-    limit: Option<u32>,
-    now: Timestamp,
-    tried: &[ReplicaId],
-) -> Option<ReplicaId> {
-    let released = backends.filter(|backend| backend.is_released());
-    let available = released.filter(|backend| backend.accepts(now, limit) && !tried.contains(&backend.replica));
-    let healthy = available.clone().filter(|backend| !backend.is_ejected(now));
-    let rank = |backend| Rank::new(backend, now, policy.slow_start);
-    // When all replicas are ejected, the requests are the likelier cause.
-    let best = healthy.map(rank).min().or_else(|| available.map(rank).min());
-    best.map(|rank| rank.replica)
+pub(super) fn choose<'a>(backends: impl Iterator<Item = &'a Backend>, terms: &ChoiceTerms<'_>) -> Option<ReplicaId> {
+    let ChoiceTerms { now, limit, slow_start, tried, paused, turn_began } = *terms;
+    let available = backends.filter(|backend| backend.is_released() && backend.accepts(now, limit));
+    let candidates =
+        available.filter(|backend| !tried.contains(&backend.replica) && !paused.contains(&backend.replica));
+    let rank = |backend: &Backend| {
+        let has_had_turn = backend.last_chosen > turn_began;
+        Rank {
+            is_unreachable: backend.is_unreachable(now),
+            is_ahead_of_turn: backend.health.has_just_failed && has_had_turn,
+            surplus: backend.surplus,
+            load: if backend.needs_test() && !has_had_turn { 0 } else { backend.weighted_load(now, slow_start) },
+            last_chosen: backend.last_chosen,
+            replica: backend.replica,
+        }
+    };
+    candidates.map(rank).min().map(|rank| rank.replica)
 }

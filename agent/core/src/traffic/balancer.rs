@@ -6,11 +6,13 @@ use std::sync::Arc;
 use bellows_types::capacity::IN_USE_FOR;
 
 pub use self::no_wake::NoWakeDecision;
+use self::outcomes::OutlierDetector;
+pub use self::outcomes::{RequestResult, ResultKind};
 pub use self::request::{
     Admission, DeclineReason, Dequeued, RequestDecision, RequestOutcome, ResponseStart, TrackedRequest,
 };
+use super::affinity::{Lane, RequestAffinity, StickySession};
 use super::backend::Backend;
-use super::balance::choose;
 use super::eligibility::BackendOrigin;
 pub use super::hold::LinkFault;
 use super::hold::{HoldQueue, Ticket, Unavailable, hold_reason};
@@ -19,7 +21,6 @@ use super::meter::RequestMeter;
 use super::route_table::RoutedApp;
 use super::sharing::{Sharing, StartingReplicas};
 use super::update::{BackendUpdate, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
-use super::wake::choose_standby;
 use super::{Demand, RejectedRequests};
 use crate::ids::{AppId, ReplicaId};
 use crate::units::{Bytes, Timestamp};
@@ -34,6 +35,10 @@ pub struct AppBalancer {
     version: u64,
     /// The remote replicas and the policy are those of the leader's reports, not of the app's fallback route.
     has_report: bool,
+    /// The arrival of the first request without such a report.
+    unreported_since: Option<Timestamp>,
+    /// The highest id that a report has named.
+    newest_routed: ReplicaId,
     wait_reason: String,
     backends: BTreeMap<ReplicaId, Backend>,
     queue: HoldQueue,
@@ -47,6 +52,7 @@ pub struct AppBalancer {
     /// Requests of this ingress's own clients that are in replicas now.
     in_replicas: u32,
     meter: RequestMeter,
+    detector: OutlierDetector,
     inner_queue: InnerQueue,
     starting: StartingReplicas,
     sharing: Sharing,
@@ -57,14 +63,26 @@ pub struct AppBalancer {
 impl AppBalancer {
     /// Decides about a new request. `bytes` is the memory that it occupies while it is held.
     pub fn arrive(&mut self, now: Timestamp, bytes: Bytes) -> (TrackedRequest, RequestDecision) {
+        self.arrive_in(now, bytes, None)
+    }
+
+    /// The same, for a request that may belong to a sticky session.
+    pub fn arrive_in(
+        &mut self,
+        now: Timestamp,
+        bytes: Bytes,
+        session: Option<StickySession>,
+    ) -> (TrackedRequest, RequestDecision) {
         self.advance_meter(now);
+        self.unreported_since.get_or_insert(now);
         self.arrivals += 1;
         // A caller that waits makes no further calls, and a new leader must learn of it too.
         let waiting_since = self.queue.oldest().unwrap_or(now);
         self.callers.retain(|_, called_at| waiting_since - *called_at <= IN_USE_FOR);
         self.tickets += 1;
+        let affinity = RequestAffinity::new(session, self.tickets);
         let mut request =
-            TrackedRequest { ticket: Ticket(self.tickets), ahead: 0, since: now, bytes, tried: Vec::new() };
+            TrackedRequest { ticket: Ticket(self.tickets), ahead: 0, since: now, bytes, affinity, tried: Vec::new() };
         let decision = self.dispatch(now, &mut request);
         (request, decision)
     }
@@ -88,6 +106,9 @@ impl AppBalancer {
         if let Some(backend) = self.backends.get_mut(&replica) {
             backend.own_requests = backend.own_requests.saturating_sub(1);
             backend.declined(now, reason);
+        }
+        if reason == DeclineReason::Unreachable {
+            self.record_refused_connection(now, replica);
         }
         let decision = self.dispatch(now, request);
         let dequeued = self.dequeue(now);
@@ -144,10 +165,8 @@ impl AppBalancer {
         if let Some(backend) = self.backends.get_mut(&replica) {
             backend.last_request = Some(now);
             backend.own_requests = backend.own_requests.saturating_sub(1);
-            match outcome {
-                RequestOutcome::Answered => backend.answered(),
-                RequestOutcome::Failed => backend.failed(now),
-                RequestOutcome::ClientGone => {}
+            if outcome == RequestOutcome::Answered {
+                backend.was_reached();
             }
         }
         self.forget_if_drained(replica);
@@ -229,6 +248,8 @@ impl AppBalancer {
     pub fn wake_at(&self, now: Timestamp) -> Option<Timestamp> {
         let expiry = self.queue.next_expiry(&self.policy.hold)?;
         let retry = self.backends.values().filter_map(|backend| backend.retry_at);
+        let unrouted = self.queue.first_in(Lane::Unrouted).and_then(|ticket| self.queue.get(ticket));
+        let retry = retry.chain(unrouted.map(|request| request.since + lanes::ROUTE_WAIT));
         let retry = retry.chain(self.sharing.ends_at()).filter(|at| *at > now).min();
         Some(retry.map_or(expiry, |at| at.min(expiry)))
     }
@@ -243,7 +264,7 @@ impl AppBalancer {
         }
         if update.full {
             let named = |id: &ReplicaId| update.replicas.iter().any(|replica| replica.replica == *id);
-            let removed: Vec<ReplicaId> = self.remote_replicas().filter(|id| !named(id)).collect();
+            let removed: Vec<ReplicaId> = self.backends.keys().copied().filter(|id| !named(id)).collect();
             removed.into_iter().for_each(|id| self.remove(id, false));
         }
         (self.version, self.policy, self.wait_reason) = (update.version, update.policy, update.wait_reason);
@@ -270,6 +291,7 @@ impl AppBalancer {
         remote.into_iter().for_each(|id| self.remove(id, false));
         self.version = 0;
         self.has_report = false;
+        self.unreported_since = None;
         self.use_fallback();
     }
 
@@ -305,6 +327,7 @@ impl AppBalancer {
         self.backends.get(&replica)
     }
 
+    /// Leaves `Demand::outcomes` to [`Self::take_outcomes`].
     pub fn demand(&self) -> Demand {
         let local = || self.backends.values().filter(|backend| backend.owner == Owner::Local);
         Demand {
@@ -318,6 +341,7 @@ impl AppBalancer {
             oldest_held: self.queue.oldest(),
             refused: self.rejected.clone(),
             callers: self.callers.keys().copied().collect(),
+            outcomes: Vec::new(),
         }
     }
 
@@ -326,94 +350,13 @@ impl AppBalancer {
         self.version
     }
 
-    /// Forwards a request, unless an earlier one is held.
-    fn dispatch(&mut self, now: Timestamp, request: &mut TrackedRequest) -> RequestDecision {
-        let first = self.queue.first().is_none_or(|held| held > request.ticket);
-        let may_forward = first && request.tried.len() < MAX_ATTEMPTS;
-        let (limit, tried) = (self.policy.limit, &request.tried);
-        let choose = || self.choose(now, limit, tried).or_else(|| self.choose_standby(now, limit, tried));
-        if let Some(replica) = may_forward.then(choose).flatten() {
-            request.ahead = self.forward(now, replica);
-            return RequestDecision::Forward(replica);
-        }
-        request.tried.clear();
-        if self.queue.len() == 0 {
-            self.sharing = if self.ready_replicas() == 0 { Sharing::Waiting(now) } else { Sharing::Off };
-        }
-        match self.queue.insert(request.ticket, request.since, request.bytes, &self.policy.hold) {
-            Ok(()) => RequestDecision::Hold,
-            Err(reason) => self.reject(now, reason),
-        }
-    }
-
-    fn reject(&mut self, now: Timestamp, reason: Unavailable) -> RequestDecision {
-        self.rejected = RejectedRequests { count: self.rejected.count + 1, why: reason.full_reason(), at: now };
-        RequestDecision::Reject(reason)
-    }
-
-    fn choose(&self, now: Timestamp, limit: Option<u32>, tried: &[ReplicaId]) -> Option<ReplicaId> {
-        choose(self.backends.values(), &self.policy, limit, now, tried)
-    }
-
-    fn choose_standby(&self, now: Timestamp, limit: Option<u32>, tried: &[ReplicaId]) -> Option<ReplicaId> {
-        choose_standby(self.backends.values(), &self.policy, limit, now, tried)
-    }
-
-    /// An overdue request wakes no replica. Otherwise it could alternate for ever between two that do not wake.
-    fn choose_for_held(&self, now: Timestamp, limit: Option<u32>) -> Option<ReplicaId> {
-        let is_in_time = || self.queue.next_expiry(&self.policy.hold).is_some_and(|expiry| now < expiry);
-        self.choose(now, limit, &[]).or_else(|| is_in_time().then(|| self.choose_standby(now, limit, &[])).flatten())
-    }
-
     fn advance_meter(&mut self, now: Timestamp) {
         self.meter.advance(now, self.in_replicas + self.queue.len());
     }
 
     fn ready_replicas(&self) -> u32 {
-        let ready = self.backends.values().filter(|backend| backend.is_in_rotation() && backend.is_released());
+        let ready = self.backends.values().filter(|backend| backend.serves());
         u32::try_from(ready.count()).unwrap_or(u32::MAX)
-    }
-
-    /// Returns how many requests a replica may have when it takes a held one.
-    fn limit_for_held(&mut self, now: Timestamp) -> Option<u32> {
-        if self.sharing == Sharing::Off || self.queue.len() == 0 {
-            return self.policy.limit;
-        }
-        let ready = self.ready_replicas();
-        if ready > 0 {
-            self.sharing.replica_accepts(now);
-        }
-        let is_shared = self.sharing.ends_at().is_some() && self.starting.count > 0;
-        let share = is_shared.then(|| self.starting.share(self.in_replicas + self.queue.len(), ready));
-        share.into_iter().chain(self.policy.limit).min()
-    }
-
-    /// Counts a request in a replica. Returns how many it has had before.
-    fn forward(&mut self, now: Timestamp, replica: ReplicaId) -> u32 {
-        self.forwarded += 1;
-        self.in_replicas += 1;
-        let Some(backend) = self.backends.get_mut(&replica) else { return 0 };
-        let ahead = backend.own_requests;
-        self.requests_wake |= backend.begin_wake(now);
-        backend.request_sent();
-        backend.last_chosen = self.forwarded;
-        ahead
-    }
-
-    /// Forwards held requests in order of arrival while a replica accepts them.
-    fn dequeue(&mut self, now: Timestamp) -> Vec<Dequeued> {
-        let mut dequeued = Vec::new();
-        let limit = self.limit_for_held(now);
-        while let Some(ticket) = self.queue.first() {
-            let Some(replica) = self.choose_for_held(now, limit) else { break };
-            self.queue.remove(ticket);
-            dequeued.push(Dequeued {
-                ticket,
-                decision: RequestDecision::Forward(replica),
-                ahead: self.forward(now, replica),
-            });
-        }
-        dequeued
     }
 
     fn remote_replicas(&self) -> impl Iterator<Item = ReplicaId> + '_ {
@@ -435,14 +378,19 @@ impl AppBalancer {
         }
         if let Some(backend) = self.backends.get_mut(&replica.replica) {
             (backend.surplus, backend.routed) = (replica.surplus, true);
+            backend.is_canary = replica.is_canary;
         }
+        self.newest_routed = self.newest_routed.max(replica.replica);
     }
 
     /// Requests of a removed replica may still end normally. Only this agent removes its own replicas.
     fn remove(&mut self, replica: ReplicaId, local: bool) {
-        if let Some(backend) = self.backends.get_mut(&replica).filter(|backend| local || backend.owner != Owner::Local)
-        {
+        let Some(backend) = self.backends.get_mut(&replica) else { return };
+        if local || backend.owner != Owner::Local {
             backend.remove();
+        } else if backend.is_canary {
+            // Its rollout was stopped.
+            backend.routed = false;
         }
         self.forget_if_drained(replica);
     }
@@ -450,12 +398,16 @@ impl AppBalancer {
     fn forget_if_drained(&mut self, replica: ReplicaId) {
         if self.backends.get(&replica).is_some_and(Backend::is_drained) {
             self.backends.remove(&replica);
+            self.detector.forget(replica);
         }
     }
 }
 
+mod dispatch;
 mod fallback;
+mod lanes;
 mod no_wake;
+mod outcomes;
 mod request;
 mod standby;
 #[cfg(test)]

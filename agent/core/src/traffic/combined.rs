@@ -35,12 +35,13 @@ impl CombinedDemand {
     }
 
     /// Takes in a report, and returns the demand at the node.
-    pub fn report(&mut self, ingress: IngressId, app: AppId, demand: Demand) -> Demand {
+    pub fn report(&mut self, ingress: IngressId, app: AppId, mut demand: Demand) -> Demand {
+        let outcomes = std::mem::take(&mut demand.outcomes);
         let reports = self.apps.entry(app).or_default();
         let before = reports.latest.remove(&ingress).unwrap_or_default();
         reports.add_growth(&before, &demand);
         reports.latest.insert(ingress, demand);
-        reports.sum()
+        Demand { outcomes, ..reports.sum() }
     }
 
     /// Drops the open requests of a process that has ended. Returns the demand for the apps that it has reported.

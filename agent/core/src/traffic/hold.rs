@@ -1,8 +1,9 @@
-//! The queue of held requests: first in, first out, limited in number, bytes and time.
+//! The queue of held requests: first in, first out within each lane, limited in number, bytes and time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use super::affinity::{Lane, RequestAffinity};
 use super::backend::Backend;
 use super::balancer::DeclineReason;
 use super::update::Owner;
@@ -131,15 +132,22 @@ pub(super) fn hold_reason<'b>(backends: impl Iterator<Item = &'b Backend>) -> St
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct QueuedRequest {
-    since: Timestamp,
+pub(super) struct QueuedRequest {
+    /// Its arrival, which may precede an attempt to forward it.
+    pub(super) since: Timestamp,
     bytes: Bytes,
+    pub(super) affinity: RequestAffinity,
+    pub(super) lane: Lane,
     /// See [`HoldQueue::keep_hold_time`].
     kept_hold_time: Millis,
 }
 
 impl QueuedRequest {
-    fn expires_at(&self, limits: &HoldLimits) -> Timestamp {
+    pub(super) fn new(since: Timestamp, bytes: Bytes, affinity: RequestAffinity, lane: Lane) -> Self {
+        Self { since, bytes, affinity, lane, kept_hold_time: Millis(0) }
+    }
+
+    pub(super) fn expires_at(&self, limits: &HoldLimits) -> Timestamp {
         self.since + limits.time.max(self.kept_hold_time)
     }
 }
@@ -147,6 +155,8 @@ impl QueuedRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct HoldQueue {
     requests: BTreeMap<Ticket, QueuedRequest>,
+    /// The same requests. No lane is empty.
+    lanes: BTreeMap<Lane, BTreeSet<Ticket>>,
     bytes: Bytes,
 }
 
@@ -170,34 +180,59 @@ impl HoldQueue {
         self.requests.values_mut().for_each(|request| request.kept_hold_time = request.kept_hold_time.max(time));
     }
 
-    /// Inserts a request in the order of arrival. `since` is its arrival, which may precede an attempt to forward it.
+    /// Inserts a request in the order of arrival.
     pub(super) fn insert(
         &mut self,
         ticket: Ticket,
-        since: Timestamp,
-        bytes: Bytes,
+        request: QueuedRequest,
         limits: &HoldLimits,
     ) -> Result<(), Unavailable> {
         if self.len() >= limits.requests {
             return Err(Unavailable::QueueFull(limits.requests));
         }
-        if self.bytes + bytes > limits.bytes {
+        if self.bytes + request.bytes > limits.bytes {
             return Err(Unavailable::QueueBytesFull(limits.bytes));
         }
-        self.requests.insert(ticket, QueuedRequest { since, bytes, kept_hold_time: Millis(0) });
-        self.bytes += bytes;
+        self.add(ticket, request);
         Ok(())
     }
 
-    pub(super) fn first(&self) -> Option<Ticket> {
-        self.requests.first_key_value().map(|(ticket, _)| *ticket)
+    fn add(&mut self, ticket: Ticket, request: QueuedRequest) {
+        self.requests.insert(ticket, request);
+        self.lanes.entry(request.lane).or_default().insert(ticket);
+        self.bytes += request.bytes;
+    }
+
+    pub(super) fn get(&self, ticket: Ticket) -> Option<QueuedRequest> {
+        self.requests.get(&ticket).copied()
+    }
+
+    pub(super) fn first_in(&self, lane: Lane) -> Option<Ticket> {
+        self.lanes.get(&lane)?.first().copied()
+    }
+
+    /// Returns the first request of each lane.
+    pub(super) fn firsts(&self) -> impl Iterator<Item = Ticket> {
+        self.lanes.values().filter_map(|tickets| tickets.first().copied())
+    }
+
+    pub(super) fn change_lane(&mut self, ticket: Ticket, lane: Lane) {
+        if let Some(request) = self.get(ticket) {
+            self.remove(ticket);
+            self.add(ticket, QueuedRequest { lane, ..request });
+        }
     }
 
     /// Removes a request. Returns false if it was not queued.
     pub(super) fn remove(&mut self, ticket: Ticket) -> bool {
-        let removed = self.requests.remove(&ticket);
-        self.bytes = self.bytes - removed.map_or(Bytes(0), |request| request.bytes);
-        removed.is_some()
+        let Some(removed) = self.requests.remove(&ticket) else { return false };
+        self.bytes = self.bytes - removed.bytes;
+        let tickets = self.lanes.entry(removed.lane).or_default();
+        tickets.remove(&ticket);
+        if tickets.is_empty() {
+            self.lanes.remove(&removed.lane);
+        }
+        true
     }
 
     /// Returns the requests that have waited too long, and how long.

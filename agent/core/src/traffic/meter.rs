@@ -73,12 +73,16 @@ impl RequestMeter {
         self.streaming = self.streaming.saturating_sub(1);
     }
 
+    pub(super) fn usual_answer_ms(&self) -> Option<u64> {
+        self.fastest.mean_ms()
+    }
+
     pub(super) fn read(&self, in_new_replicas: u32) -> MeteredRequests {
         MeteredRequests {
             totals: self.totals,
             streaming: self.streaming,
             in_new_replicas,
-            usual_answer_ms: self.fastest.mean_ms(),
+            usual_answer_ms: self.usual_answer_ms(),
             no_wake: self.no_wake,
         }
     }

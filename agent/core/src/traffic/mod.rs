@@ -5,6 +5,7 @@
 //! `eligibility` excludes replicas of other apps, and those with outdated data. `sharing` keeps held requests for replicas that are
 //! about to be ready, and `meter` measures times for the autoscaler, without the waits that `inner_queue` estimates.
 //! `combined` sums up the demand at the ingress processes of one node. `wake` chooses a standby replica when no awake one accepts a request.
+//! `outliers` ejects replicas that fail more than their siblings, and `affinity` keeps sticky sessions and the shares of a canary.
 //!
 //! ```text
 //!   arrive ──▶ Forward(replica) ─────────────────────▶ done(replica)
@@ -17,6 +18,7 @@
 //! The agent that owns a replica counts its requests exactly, because only its ingress connects to it. Ingresses of other nodes estimate
 //! the load from their own requests and the count that the owner sent last. The owner may decline what they propose.
 
+mod affinity;
 pub mod backend;
 mod balance;
 pub mod balancer;
@@ -26,18 +28,22 @@ pub mod hold;
 mod inner_queue;
 mod meter;
 mod node_health;
+mod outliers;
 pub mod route_table;
 mod sharing;
 pub mod update;
 mod wake;
 
+pub use affinity::StickySession;
 pub use balancer::{
-    Admission, AppBalancer, DeclineReason, Dequeued, LinkFault, RequestDecision, RequestOutcome, ResponseStart,
+    Admission, AppBalancer, DeclineReason, Dequeued, LinkFault, RequestDecision, RequestOutcome, RequestResult,
+    ResponseStart, ResultKind,
 };
 pub use combined::{CombinedDemand, IngressId};
 pub use eligibility::{LocalOrigin, VolumeRoute};
 pub use hold::{HoldLimits, Ticket, Unavailable};
 pub use node_health::NodeHealth;
+pub use outliers::RequestKey;
 pub use route_table::{
     AffectedRoutes, IngressRoute, Protocol, RouteChange, RouteMatch, RouteTable, RouteTimeouts, RoutedApp,
 };
@@ -73,6 +79,9 @@ pub struct Demand {
     /// The apps whose replicas have called it since a second before its oldest queued or its latest request.
     #[serde(default)]
     pub callers: Vec<crate::ids::AppId>,
+    /// The results since the previous report. Unlike the other fields, each report has only what is new.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outcomes: Vec<bellows_types::outcomes::ReplicaOutcomes>,
 }
 
 /// Requests that an ingress answered with 503.

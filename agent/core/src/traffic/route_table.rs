@@ -70,6 +70,7 @@ pub struct RoutedApp {
     pub allow: Vec<String>,
     pub names: AppNames,
     pub has_access_log: bool,
+    pub sticky: Option<bellows_types::app::Sticky>,
     pub volumes: VolumeRoute,
     /// `None` if the leader has sent none. The route table then keeps the earlier one.
     pub fallback: Option<FallbackRoute>,

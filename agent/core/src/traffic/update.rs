@@ -1,7 +1,7 @@
 //! What an ingress learns about an app's replicas: from the leader about all, from its own agent about those of this node.
 
-use bellows_types::NodeId;
 pub use bellows_types::app::FallbackReplica;
+use bellows_types::{NodeId, Permille};
 
 use super::eligibility::LocalOrigin;
 use super::hold::HoldLimits;
@@ -19,6 +19,8 @@ pub struct TrafficPolicy {
     pub hold: HoldLimits,
     /// Time in which the share of a new replica grows to its full size.
     pub slow_start: Millis,
+    /// Share of the requests for the replicas with `is_canary`. Absent: they get requests like all others.
+    pub canary_share: Option<Permille>,
 }
 
 /// The agent whose ingress connects to a replica.
@@ -31,7 +33,7 @@ pub enum Owner {
     Remote(String),
 }
 
-/// A replica as the leader reports it. For replicas of this node, all but `surplus` comes from the agent's own report.
+/// A replica as the leader reports it. For replicas of this node, all but `surplus` and `is_canary` comes from the agent's own report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoutedReplica {
     pub replica: ReplicaId,
@@ -43,6 +45,8 @@ pub struct RoutedReplica {
     pub standby: bool,
     /// The autoscaler does not need it any more: it gets requests only when no other replica accepts them.
     pub surplus: bool,
+    /// It runs a new revision that is still being tested.
+    pub is_canary: bool,
 }
 
 /// A replica of this node, as its agent reports it.

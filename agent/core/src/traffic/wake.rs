@@ -53,7 +53,7 @@ enum WakeLoad {
 /// Order of preference: the smallest rank gets the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct WakeRank {
-    is_ejected: bool,
+    is_unreachable: bool,
     load: WakeLoad,
     is_remote: bool,
     /// All ingresses without a local replica choose the same one.
@@ -68,7 +68,7 @@ impl WakeRank {
             requests => WakeLoad::AtTarget { requests },
         };
         let is_remote = backend.owner != Owner::Local;
-        Self { is_ejected: backend.is_ejected(now), load, is_remote, replica: backend.replica }
+        Self { is_unreachable: backend.is_unreachable(now), load, is_remote, replica: backend.replica }
     }
 }
 

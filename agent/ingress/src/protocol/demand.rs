@@ -4,7 +4,7 @@ use bellows_agent_core::traffic::{Demand, RejectedRequests};
 use bellows_agent_core::{AppId, Millis, ReplicaId, Timestamp};
 use bellows_proto::ingress::{AppDemand, ReplicaRequests};
 use bellows_proto::node::{AppTraffic, RefusedRequest};
-use bellows_types::wire::{InvalidField, convert_required, required};
+use bellows_types::wire::{InvalidField, convert_all, convert_required, required};
 use std::collections::BTreeMap;
 
 pub fn demand_to_wire(now: Timestamp, app: AppId, demand: Demand) -> AppDemand {
@@ -28,6 +28,7 @@ pub fn demand_to_wire(now: Timestamp, app: AppId, demand: Demand) -> AppDemand {
         forwarded: Some(demand.forwarded),
         metered: Some(demand.metered.into()),
         callers: demand.callers.iter().map(|caller| caller.0).collect(),
+        outcomes: demand.outcomes.into_iter().map(Into::into).collect(),
     };
     AppDemand { traffic: Some(traffic), replicas: demand.in_flight.into_iter().map(replica).collect() }
 }
@@ -45,6 +46,7 @@ pub fn demand_from_wire(now: Timestamp, wire: AppDemand) -> Result<(AppId, Deman
         refused: traffic.last_refused.map(rejected).unwrap_or_default(),
         metered: traffic.metered.map(Into::into).unwrap_or_default(),
         callers: traffic.callers.into_iter().map(AppId).collect(),
+        outcomes: convert_all("outcomes", traffic.outcomes)?,
         ..Demand::default()
     };
     for requests in wire.replicas {

@@ -11,7 +11,7 @@ use bellows_proto::{node as wire, types};
 use bellows_types::app::traffic::fits_shared_port;
 use bellows_types::app::{AppNames, HoldLimits};
 use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_required, port_number, required};
-use bellows_types::{NodeId, VolumeGeneration};
+use bellows_types::{NodeId, Permille, VolumeGeneration};
 
 use crate::config::IngressConfig;
 use crate::https::CHALLENGE_PATH;
@@ -88,6 +88,7 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
         app: AppId(entrance.app),
         name: entrance.name,
         has_access_log: entrance.logs.is_some_and(|logs| logs.access),
+        sticky: entrance.sticky.map(TryInto::try_into).transpose()?,
         routes,
         elastic: entrance.elastic,
         asleep: entrance.asleep,
@@ -127,10 +128,12 @@ pub fn backend_update(app: wire::AppRoutes, own: u32) -> Result<BackendUpdate, I
             parked,
             standby: replica.standby,
             surplus: replica.surplus,
+            is_canary: replica.canary,
         })
     };
     let target = app.concurrency.and_then(|concurrency| concurrency.target);
-    let policy = TrafficPolicy { limit, target, hold, slow_start: Millis(app.slow_start_ms) };
+    let canary_share = app.canary_permille.map(Permille);
+    let policy = TrafficPolicy { limit, target, hold, slow_start: Millis(app.slow_start_ms), canary_share };
     let removed = convert_all("gone", app.gone)?;
     let replicas = convert_each("replicas", app.replicas, replica)?;
     let starting = StartingReplicas { count: app.starting, target: target.unwrap_or(1) };

@@ -22,8 +22,15 @@ impl AppBalancer {
         for FallbackReplica { id, node, owner, standby } in fallback.replicas.iter().cloned() {
             // A replica of this node becomes local with the agent's report, and stays so.
             let owner = Owner::Remote(owner);
-            let replica =
-                RoutedReplica { replica: id, owner, node, ready: true, parked: standby, standby, surplus: false };
+            let replica = RoutedReplica {
+                replica: id,
+                owner,
+                node,
+                ready: true,
+                parked: standby,
+                standby,
+                ..RoutedReplica::default()
+            };
             self.update_routed(READY_SINCE, replica);
         }
     }

@@ -2,6 +2,7 @@
 
 use super::{AppBalancer, DeclineReason, Dequeued, RequestOutcome};
 use crate::ids::ReplicaId;
+use crate::traffic::affinity::Lane;
 use crate::units::Timestamp;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +19,7 @@ impl AppBalancer {
     /// `declined` are the replicas that have declined it.
     pub fn arrive_without_wake(&mut self, now: Timestamp, declined: &[ReplicaId]) -> NoWakeDecision {
         let may_forward = self.queue.len() == 0 && declined.len() < super::MAX_ATTEMPTS;
-        let chosen = self.choose(now, self.policy.limit, declined).filter(|_| may_forward);
+        let chosen = self.choose(now, Lane::Any, self.policy.limit, declined).filter(|_| may_forward);
         match chosen.and_then(|replica| self.backends.get_mut(&replica)) {
             Some(backend) => {
                 backend.own_requests += 1;

@@ -1,6 +1,7 @@
 //! What the balancer and its caller tell each other about one request.
 
 use crate::ids::ReplicaId;
+use crate::traffic::affinity::RequestAffinity;
 use crate::traffic::hold::{LinkFault, Ticket, Unavailable};
 use crate::units::{Bytes, Timestamp};
 
@@ -77,5 +78,6 @@ pub struct TrackedRequest {
     pub ahead: u32,
     pub(super) since: Timestamp,
     pub(super) bytes: Bytes,
+    pub(super) affinity: RequestAffinity,
     pub(super) tried: Vec<ReplicaId>,
 }

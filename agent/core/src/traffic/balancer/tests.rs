@@ -5,21 +5,21 @@ use crate::ids::Fence;
 use crate::traffic::HoldLimits;
 use crate::units::Millis;
 
-const NOW: Timestamp = Timestamp(1_000_000);
+pub(super) const NOW: Timestamp = Timestamp(1_000_000);
 
-fn id(counter: u64) -> ReplicaId {
+pub(super) fn id(counter: u64) -> ReplicaId {
     ReplicaId { fence: Fence { incarnation: 1, term: 1 }, counter }
 }
 
-fn at(ms: u64) -> Timestamp {
+pub(super) fn at(ms: u64) -> Timestamp {
     NOW + Millis(ms)
 }
 
-fn policy(limit: u32) -> TrafficPolicy {
+pub(super) fn policy(limit: u32) -> TrafficPolicy {
     TrafficPolicy { limit: Some(limit), ..TrafficPolicy::default() }
 }
 
-fn remote(counter: u64) -> RoutedReplica {
+pub(super) fn remote(counter: u64) -> RoutedReplica {
     RoutedReplica {
         replica: id(counter),
         owner: Owner::Remote("other:1".to_owned()),
@@ -29,7 +29,7 @@ fn remote(counter: u64) -> RoutedReplica {
     }
 }
 
-fn ready(counter: u64) -> LocalReplica {
+pub(super) fn ready(counter: u64) -> LocalReplica {
     LocalReplica {
         replica: id(counter),
         attempt: 1,
@@ -41,7 +41,7 @@ fn ready(counter: u64) -> LocalReplica {
 }
 
 /// An app with local replicas past their slow start.
-fn app(policy: TrafficPolicy, replicas: u64) -> AppBalancer {
+pub(super) fn app(policy: TrafficPolicy, replicas: u64) -> AppBalancer {
     let mut app = AppBalancer::default();
     app.update(Timestamp(0), BackendUpdate { version: 1, full: true, policy, ..BackendUpdate::default() });
     (1..=replicas).for_each(|n| assert_eq!(app.update_local(Timestamp(0), ready(n)), []));
@@ -52,7 +52,7 @@ fn arrive(app: &mut AppBalancer, ms: u64) -> (TrackedRequest, RequestDecision) {
     app.arrive(at(ms), Bytes(100))
 }
 
-fn forwarded_to(app: &mut AppBalancer, ms: u64) -> Option<u64> {
+pub(super) fn forwarded_to(app: &mut AppBalancer, ms: u64) -> Option<u64> {
     match arrive(app, ms).1 {
         RequestDecision::Forward(replica) => Some(replica.counter),
         _ => None,
@@ -293,32 +293,6 @@ fn outdated_updates_are_ignored_and_full_ones_replace_remote_replicas() {
         (app.backend(id(1)).is_some(), app.backend(id(2)).is_some(), app.backend(id(3)).is_some()),
         (true, false, true)
     );
-}
-
-#[test]
-fn consecutive_failures_eject_a_replica_for_longer_each_time() {
-    let mut app = app(policy(9), 2);
-    let fail = |app: &mut AppBalancer, ms| {
-        for _ in 0..3 {
-            assert_eq!(app.admit(at(ms), id(1)), Admission::Admitted);
-            app.done(at(ms), id(1), RequestOutcome::Failed);
-        }
-    };
-    fail(&mut app, 0);
-    assert_eq!(forwarded_to(&mut app, 999), Some(2));
-    fail(&mut app, 1_000);
-    assert_eq!(forwarded_to(&mut app, 2_999), Some(2));
-    assert_eq!(forwarded_to(&mut app, 3_000), Some(1));
-}
-
-#[test]
-fn ejected_replicas_are_used_when_all_are_ejected() {
-    let mut app = app(policy(9), 1);
-    for _ in 0..3 {
-        assert_eq!(forwarded_to(&mut app, 0), Some(1));
-        app.done(NOW, id(1), RequestOutcome::Failed);
-    }
-    assert_eq!(forwarded_to(&mut app, 1), Some(1));
 }
 
 #[test]

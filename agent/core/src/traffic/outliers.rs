@@ -1,0 +1,183 @@
+//! Finds the replicas that do clearly worse than their siblings.
+//!
+//! A failure alone says nothing about a replica: its request or its database may be the cause. It becomes evidence when a sibling has
+//! succeeded with a request that was sent later, and has not failed meanwhile.
+//!
+//! ```text
+//!   in service ──▶ conclusive evidence ──▶ ejected: gets one probe after 1, 2, 4 … 32 s ──▶ needs replacement
+//!       ▲                                     │ a probe succeeds
+//!       └─────────────────────────────────────┘
+//! ```
+
+use std::collections::VecDeque;
+
+use bellows_types::outcomes::{ErrorEvidence, LatestOutcomes, OutcomeCounts, ReplicaOutcomes};
+
+use crate::units::{Millis, Timestamp};
+
+/// The first pause of a replica that fails or cannot be reached. Each following one is twice as long.
+const FIRST_PAUSE: Millis = Millis(1_000);
+/// Limits a pause to 32 seconds. An ejected replica that has failed this many probes needs replacement.
+const MAX_DOUBLINGS: u32 = 5;
+/// Failures that may wait for a sibling's success. Older ones are dropped.
+const MAX_UNCOMPARED: usize = 64;
+/// Requests whose failure is remembered.
+const REMEMBERED_FAILURES: usize = 256;
+
+pub(super) fn pause(earlier_pauses: u32) -> Millis {
+    Millis(FIRST_PAUSE.0 << earlier_pauses.min(MAX_DOUBLINGS))
+}
+
+/// Equal for requests that a client would send to repeat one that failed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RequestKey {
+    hash: u32,
+    is_in_session: bool,
+}
+
+impl RequestKey {
+    /// `session` is the value of the sticky cookie or header field. The query is left out, because it often differs in each repeat.
+    pub fn new(target: &str, session: Option<&str>) -> Self {
+        let path = target.bytes().take_while(|byte| *byte != b'?');
+        let hash = hash_bytes(path.chain(session.unwrap_or_default().bytes()));
+        Self { hash: (hash >> 32) as u32, is_in_session: session.is_some() }
+    }
+}
+
+/// FNV-1a, with a final mix. All nodes must compute the same value, also in later versions.
+pub(super) fn hash_bytes(bytes: impl Iterator<Item = u8>) -> u64 {
+    mix(bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)))
+}
+
+/// The last step of SplitMix64: each bit of the input changes about half of the output.
+pub(super) fn mix(value: u64) -> u64 {
+    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
+}
+
+/// The requests whose latest result was a failure, on any replica. Empty until the first failure.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct FailingRequests(Vec<Option<RequestKey>>);
+
+impl FailingRequests {
+    /// Returns false for the repeat of a request that has not succeeded since it failed.
+    pub(super) fn insert(&mut self, key: RequestKey) -> bool {
+        self.0.resize(REMEMBERED_FAILURES, None);
+        self.0[key.hash as usize % REMEMBERED_FAILURES].replace(key) != Some(key)
+    }
+
+    /// A session stays on one replica, so its success does not show that a sibling would have answered its failed request.
+    pub(super) fn note_success(&mut self, key: RequestKey) {
+        if let Some(slot) = self.0.get_mut(key.hash as usize % REMEMBERED_FAILURES) {
+            slot.take_if(|failing| *failing == key && !key.is_in_session);
+        }
+    }
+}
+
+/// A failure that waits for a sibling's success.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct UncomparedFailure {
+    at: Timestamp,
+    /// False for a refused connection: the request went to another replica, so no client has noticed it.
+    is_reported: bool,
+    /// The replica's successes until its next failure. They wait too, or failures would add up without them.
+    successes: u64,
+}
+
+/// What one ingress knows about the results of one replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ReplicaHealth {
+    latest: LatestOutcomes,
+    evidence: ErrorEvidence,
+    uncompared: VecDeque<UncomparedFailure>,
+    /// Its latest failure that was no repeat.
+    failed_at: Option<Timestamp>,
+    /// Its latest result was a failure.
+    pub(super) has_just_failed: bool,
+    /// It has got no request since that failure.
+    pub(super) is_retest_due: bool,
+    /// Requests that it got while it was ejected, since its results were last as good as those of its siblings.
+    probes: u32,
+    next_probe: Timestamp,
+    /// It has failed the last of `MAX_DOUBLINGS` probes.
+    has_failed_probes: bool,
+}
+
+/// A sibling's success, which failures of other replicas are compared with.
+#[derive(Clone, Copy)]
+pub(super) struct SiblingSuccess {
+    sent_at: Timestamp,
+    failed_at: Option<Timestamp>,
+    latest: LatestOutcomes,
+}
+
+impl ReplicaHealth {
+    pub(super) fn is_outlier(&self) -> bool {
+        self.evidence.is_conclusive()
+    }
+
+    pub(super) fn needs_replacement(&self) -> bool {
+        self.is_outlier() && self.has_failed_probes
+    }
+
+    pub(super) fn is_probe_due(&self, now: Timestamp) -> bool {
+        now >= self.next_probe
+    }
+
+    pub(super) fn probe_sent(&mut self, now: Timestamp) {
+        self.probes = self.probes.saturating_add(1);
+        self.next_probe = now + pause(self.probes);
+    }
+
+    pub(super) fn note_failure(&mut self, now: Timestamp, is_reported: bool) {
+        self.latest.add(OutcomeCounts { requests: 1, failed: 1, total_ms: 0 });
+        self.failed_at = Some(now);
+        if self.uncompared.len() == MAX_UNCOMPARED {
+            self.uncompared.pop_front();
+        }
+        self.uncompared.push_back(UncomparedFailure { at: now, is_reported, successes: 0 });
+    }
+
+    pub(super) fn note_success(&mut self, sent_at: Timestamp, report: &mut ReplicaOutcomes) -> SiblingSuccess {
+        self.latest.add(OutcomeCounts { requests: 1, failed: 0, total_ms: 0 });
+        match self.uncompared.back_mut() {
+            Some(failure) => failure.successes += 1,
+            None => self.add_successes(1, report),
+        }
+        SiblingSuccess { sent_at, failed_at: self.failed_at, latest: self.latest }
+    }
+
+    /// Turns the failures before the sibling's request into evidence. Returns whether later failures still wait.
+    pub(super) fn compare(&mut self, now: Timestamp, sibling: SiblingSuccess, report: &mut ReplicaOutcomes) -> bool {
+        while let Some(failure) = self.uncompared.front().copied().filter(|failure| failure.at <= sibling.sent_at) {
+            self.uncompared.pop_front();
+            let has_sibling_failed_too = sibling.failed_at.is_some_and(|at| at >= failure.at);
+            if !has_sibling_failed_too {
+                self.add_failure(now, sibling.latest);
+                report.compared_failures += u64::from(failure.is_reported);
+            }
+            self.add_successes(failure.successes, report);
+        }
+        !self.uncompared.is_empty()
+    }
+
+    fn add_failure(&mut self, now: Timestamp, baseline: LatestOutcomes) {
+        let was_outlier = self.is_outlier();
+        self.evidence.add_failure(baseline.failure_probability());
+        self.has_failed_probes = self.probes >= MAX_DOUBLINGS;
+        if self.is_outlier() && !was_outlier {
+            self.next_probe = now + pause(self.probes);
+        }
+    }
+
+    fn add_successes(&mut self, count: u64, report: &mut ReplicaOutcomes) {
+        report.compared_successes += count;
+        for _ in 0..count {
+            self.evidence.add_success();
+            if !self.evidence.is_suspicious() {
+                self.probes = 0;
+            }
+        }
+    }
+}
