@@ -1,6 +1,5 @@
 //! One app's traffic, shared by all threads: its load balancer behind one lock, and the tasks that wait for its decisions.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,18 +7,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bellows_agent_core::traffic::backend::Backend;
 use bellows_agent_core::traffic::balancer::{NoWakeDecision, TrackedRequest};
 use bellows_agent_core::traffic::{
-    Admission, AppBalancer, BackendUpdate, DeclineReason, Demand, Dequeued, LocalReplica, Owner, RequestDecision,
-    RequestOutcome, ResponseStart, RoutedApp, Ticket, Unavailable,
+    Admission, AppBalancer, BackendUpdate, DeclineReason, Demand, Dequeued, LocalReplica, RequestDecision,
+    RequestOutcome, RequestResult, ResponseStart, RoutedApp, StickySession, Ticket, Unavailable,
 };
 use bellows_agent_core::{AppId, Bytes, ReplicaId, Timestamp};
 use tokio::sync::oneshot;
 
+use super::app_state::AppState;
 pub(crate) use super::backend_address::BackendAddress;
 use super::backend_address::CountedIn;
 use super::clock::IngressClock;
 use super::demand::DemandNotifier;
 use super::handover::{DirectRequests, Handover};
-use super::permit::{Forwarded, HeldRequest, NoWakeRequest, RequestPermit};
+use super::permit::{HeldRequest, NoWakeRequest, RequestPermit};
 use super::statistics::RequestStatistics;
 
 pub(crate) struct AppIngress {
@@ -32,21 +32,6 @@ pub(crate) struct AppIngress {
     demand: Arc<DemandNotifier>,
     pub(super) clock: IngressClock,
     pub(super) statistics: RequestStatistics,
-}
-
-#[derive(Default)]
-pub(super) struct AppState {
-    pub(super) balancer: AppBalancer,
-    held: BTreeMap<Ticket, oneshot::Sender<Result<Forwarded, Unavailable>>>,
-    addresses: BTreeMap<ReplicaId, BackendAddress>,
-    /// Other ingresses that wait for capacity in replicas of this node. Dropping a sender notifies its receiver.
-    capacity_waiters: BTreeMap<ReplicaId, Vec<oneshot::Sender<()>>>,
-    /// Requests that wait for the wake of replicas of this node. They are notified the same way.
-    pub(super) wake_waiters: BTreeMap<ReplicaId, Vec<oneshot::Sender<()>>>,
-    /// Replicas of this node whose current attempt has not answered a request.
-    unanswered: BTreeSet<ReplicaId>,
-    removed: bool,
-    handover: Option<Arc<Handover>>,
 }
 
 pub(crate) enum AdmissionResult {
@@ -76,13 +61,17 @@ impl AppIngress {
     }
 
     /// Admits a new request. `bytes` is the memory that it occupies while it is held.
-    pub(crate) fn arrive(self: &Arc<Self>, bytes: usize) -> Result<AdmissionResult, Unavailable> {
+    pub(crate) fn arrive(
+        self: &Arc<Self>,
+        bytes: usize,
+        session: Option<StickySession>,
+    ) -> Result<AdmissionResult, Unavailable> {
         let now = self.clock.now();
         let mut state = self.lock();
         if state.removed {
             return Err(Unavailable::AppRemoved);
         }
-        let (request, decision) = state.balancer.arrive(now, Bytes(bytes as u64));
+        let (request, decision) = state.balancer.arrive_in(now, Bytes(bytes as u64), session);
         self.apply(state, request, decision, Vec::new())
     }
 
@@ -97,7 +86,7 @@ impl AppIngress {
             return if decision == NoWakeDecision::Asleep {
                 Err(Unavailable::Asleep)
             } else {
-                self.arrive(request.bytes)
+                self.arrive(request.bytes, None)
             };
         };
         let address = state.address(replica);
@@ -227,8 +216,8 @@ impl AppIngress {
     /// Returns the current demand. The next change is reported again.
     pub(crate) fn take_demand(&self) -> Demand {
         self.reported.store(false, Ordering::Release);
-        let state = self.lock();
-        let mut demand = state.balancer.demand();
+        let mut state = self.lock();
+        let mut demand = Demand { outcomes: state.balancer.take_outcomes(), ..state.balancer.demand() };
         if let Some(handover) = &state.handover {
             demand.in_flight.iter_mut().for_each(|(replica, count)| *count = handover.count(*replica));
         }
@@ -363,10 +352,20 @@ impl AppIngress {
         self.release(at.counted_in(), |balancer, now| balancer.done(now, at.replica(), outcome));
     }
 
-    pub(super) fn response_began(&self, replica: ReplicaId, response: ResponseStart) {
+    pub(super) fn response_began(&self, replica: ReplicaId, response: ResponseStart, result: Option<RequestResult>) {
         let now = self.clock.now();
         let mut state = self.lock();
         state.balancer.response_began(now, replica, response);
+        if let Some(result) = result {
+            state.balancer.record(now, result);
+        }
+        self.demand_changed(state);
+    }
+
+    pub(super) fn record(&self, result: RequestResult) {
+        let now = self.clock.now();
+        let mut state = self.lock();
+        state.balancer.record(now, result);
         self.demand_changed(state);
     }
 
@@ -409,78 +408,6 @@ impl AppIngress {
         drop(state);
         if !self.reported.swap(true, Ordering::AcqRel) || urgent {
             self.demand.notify(self.id, urgent);
-        }
-    }
-}
-
-impl AppState {
-    pub(super) fn is_current_attempt(&self, replica: ReplicaId, attempt: u32) -> bool {
-        matches!(self.addresses.get(&replica), Some(BackendAddress::Local { attempt: current, .. }) if *current == attempt)
-    }
-
-    fn address(&self, replica: ReplicaId) -> Option<BackendAddress> {
-        let Some(address) = self.addresses.get(&replica) else {
-            // Only the balancer knows the replicas of the fallback route.
-            let Owner::Remote(owner) = &self.balancer.backend(replica)?.owner else { return None };
-            return Some(BackendAddress::Remote { replica, owner: owner.as_str().into() });
-        };
-        match (address, &self.handover) {
-            (BackendAddress::Local { .. }, Some(handover)) => {
-                Some(BackendAddress::Remote { replica, owner: handover.successor() })
-            }
-            (address, _) => Some(address.clone()),
-        }
-    }
-
-    /// Notes that a request no longer counts in a replica, after the balancer was told.
-    pub(super) fn end_request_at(&self, at: &BackendAddress) {
-        self.end_request(at.counted_in());
-    }
-
-    fn end_request(&self, counted: CountedIn) {
-        if let Some(handover) = self.handover.as_ref().filter(|_| counted.is_direct) {
-            handover.end_request(counted.replica);
-        }
-    }
-
-    fn update_remote_addresses(&mut self, update: &BackendUpdate) {
-        let is_local = |address: &BackendAddress| matches!(address, BackendAddress::Local { .. });
-        if update.full {
-            self.addresses.retain(|_, address| is_local(address));
-        }
-        for routed in &update.replicas {
-            let Owner::Remote(owner) = &routed.owner else { continue };
-            if !self.addresses.get(&routed.replica).is_some_and(is_local) {
-                let address = BackendAddress::Remote { replica: routed.replica, owner: owner.as_str().into() };
-                self.addresses.insert(routed.replica, address);
-            }
-        }
-    }
-
-    /// Notifies all other ingresses that wait for capacity in this replica, unless requests held here have used it. Those that come too late
-    /// are declined again.
-    fn notify_capacity(&mut self, now: Timestamp, replica: ReplicaId) {
-        if !self.capacity_waiters.is_empty()
-            && self.capacity_waiters.contains_key(&replica)
-            && self.balancer.has_room(now, replica)
-        {
-            self.capacity_waiters.remove(&replica);
-        }
-    }
-
-    /// Sends decisions to held requests. A client that has disconnected returns its permit when it drops the receiver, see [`HeldRequest`].
-    fn deliver(&mut self, dequeued: Vec<Dequeued>) {
-        for Dequeued { ticket, decision, ahead } in dequeued {
-            let Some(held) = self.held.remove(&ticket) else { continue };
-            let result = match decision {
-                RequestDecision::Forward(replica) => {
-                    self.address(replica).map(|address| Forwarded { address, ahead }).ok_or(Unavailable::AppRemoved)
-                }
-                RequestDecision::Reject(reason) => Err(reason),
-                RequestDecision::Hold => continue,
-            };
-            // The receiver exists: it is removed from the queue under the same lock before it is dropped.
-            drop(held.send(result));
         }
     }
 }

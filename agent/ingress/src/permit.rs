@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use bellows_agent_core::traffic::balancer::TrackedRequest;
-use bellows_agent_core::traffic::{DeclineReason, RequestOutcome, ResponseStart, Ticket, Unavailable};
+use bellows_agent_core::traffic::{
+    DeclineReason, RequestKey, RequestOutcome, RequestResult, ResponseStart, ResultKind, Ticket, Unavailable,
+};
 use bellows_agent_core::{ReplicaId, Timestamp};
 use tokio::sync::oneshot;
 
@@ -23,6 +25,9 @@ pub(crate) struct RequestPermit {
     /// See `TrackedRequest::ahead`.
     ahead: Cell<u32>,
     has_response: Cell<bool>,
+    key: RequestKey,
+    /// The latest result that was recorded. A response can break after its header was recorded as a success.
+    recorded: Cell<Option<ResultKind>>,
 }
 
 impl RequestPermit {
@@ -39,6 +44,8 @@ impl RequestPermit {
             counted: Cell::new(true),
             sent_at,
             has_response,
+            key: RequestKey::default(),
+            recorded: Cell::new(None),
         }
     }
 
@@ -60,12 +67,37 @@ impl RequestPermit {
         }
     }
 
-    /// Notes that the replica has begun its response, or has accepted a TCP connection.
-    pub(crate) fn response_began(&self, is_server_error: bool) {
+    /// Notes that the replica has begun its response, or has accepted a TCP connection. Without `kind`, the result follows later.
+    pub(crate) fn response_began(&self, kind: Option<ResultKind>) {
         if self.request.is_some() && self.counted.get() && !self.has_response.replace(true) {
+            let is_server_error = kind == Some(ResultKind::Failure);
             let response = ResponseStart { sent_at: self.sent_at, ahead: self.ahead.get(), is_server_error };
-            self.app.response_began(self.address.replica(), response);
+            self.app.response_began(self.address.replica(), response, kind.and_then(|kind| self.new_result(kind)));
         }
+    }
+
+    /// Records what the request says about its replica.
+    pub(crate) fn record(&self, kind: ResultKind) {
+        if let Some(result) = self.new_result(kind) {
+            self.app.record(result);
+        }
+    }
+
+    /// Returns `None` for a request that this ingress does not judge, or that has a failure already.
+    fn new_result(&self, kind: ResultKind) -> Option<RequestResult> {
+        let is_open = match self.recorded.get() {
+            None => true,
+            Some(earlier) => earlier == ResultKind::Success && kind == ResultKind::Failure,
+        };
+        if self.request.is_none() || !is_open {
+            return None;
+        }
+        self.recorded.set(Some(kind));
+        Some(RequestResult { replica: self.address.replica(), key: self.key, sent_at: self.sent_at, kind })
+    }
+
+    pub(crate) fn set_key(&mut self, key: RequestKey) {
+        self.key = key;
     }
 
     /// Takes in how many requests the owner of a remote replica counts in it, including this one.
@@ -84,6 +116,9 @@ impl RequestPermit {
 
     /// Sets how the request ended. Without this call the client is assumed to have disconnected.
     pub(crate) fn set_outcome(&mut self, outcome: RequestOutcome) {
+        if outcome == RequestOutcome::Failed {
+            self.record(ResultKind::Failure);
+        }
         self.outcome = outcome;
     }
 

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use bellows_agent_core::traffic::{DeclineReason, RequestOutcome, RoutedApp};
+use bellows_agent_core::traffic::{DeclineReason, RequestOutcome, ResultKind, RoutedApp};
 use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 use tokio::io::Interest;
 
@@ -74,7 +74,7 @@ pub(crate) async fn serve<C: TcpClient>(
     };
     let mut pauses = (1..=CLOSED_PORT_RETRIES).map(|retry| CLOSED_PORT_PAUSE_STEP * retry);
     app.note_entry(&entry);
-    let mut admission = app.arrive(0);
+    let mut admission = app.arrive(0, None);
     loop {
         let permit = match admission {
             Ok(AdmissionResult::Permitted(permit)) => Ok(permit),
@@ -100,7 +100,7 @@ pub(crate) async fn serve<C: TcpClient>(
                     ));
                 };
                 Box::pin(tokio::time::sleep(pause)).await;
-                admission = app.arrive(0);
+                admission = app.arrive(0, None);
             }
             Err((permit, reason)) => admission = permit.declined(reason),
         }
@@ -124,14 +124,14 @@ async fn forward<C: TcpClient>(
             let Ok(upstream) = worker.pool.connect(port).await else {
                 return Err((permit, DeclineReason::Unreachable));
             };
-            permit.response_began(false);
+            permit.response_began(Some(ResultKind::Success));
             if send(&upstream.socket, header, b"").await.is_ok() {
                 permit.app().statistics.count_connection(client.forward(&upstream.socket, idle, &permit)).await;
             }
         }
         BackendAddress::Remote { .. } => match worker.remote_stream(&permit, port).await {
             Ok(stream) => {
-                permit.response_began(false);
+                permit.response_began(Some(ResultKind::Success));
                 let forward = async {
                     if send(&stream, header, b"").await.is_ok() {
                         tunnel((client, &mut PooledBuffer::new()), (&stream, PooledBuffer::new()), idle, &permit).await;

@@ -6,7 +6,8 @@ use bellows_agent_core::ReplicaId;
 use bellows_agent_core::traffic::{DeclineReason, WAKE_TIMEOUT};
 use tokio::sync::oneshot;
 
-use super::app::{AppIngress, AppState};
+use super::app::AppIngress;
+use super::app_state::AppState;
 
 impl AppIngress {
     /// Waits until the agent reports this attempt as awake. Fails after `WAKE_TIMEOUT`, or when the attempt is no longer ready.

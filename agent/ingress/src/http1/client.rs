@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::permit::NoWakeRequest;
 use bellows_agent_core::traffic::route_table::HttpsPolicy;
 
-use super::exchange::{Exchange, ExchangeResult};
+use super::exchange::{Exchange, ExchangeResult, HALF_CLOSE_WITHIN};
 use super::framing::BodyFraming;
 use super::request::{ClientInfo, InvalidRequest, MAX_HEADER_SIZE, MethodKind, RequestHeader};
 use crate::access_log::{LoggedRequest, RequestLine};
@@ -21,6 +21,7 @@ use crate::error_response::ErrorResponse;
 use crate::http2;
 use crate::https::RoutedRequest;
 use crate::permit::{HeldRequest, RequestPermit};
+use crate::sticky::RequestIdentity;
 use crate::stream::{ByteStream, receive, send};
 use crate::worker::IngressWorker;
 
@@ -30,8 +31,6 @@ const MAX_HOPS: usize = 32;
 const SILENT_CALLER_AFTER: Duration = Duration::from_secs(2);
 /// Time for sending a response of the ingress.
 const RESPOND_TIMEOUT: Duration = Duration::from_secs(10);
-/// A client that gives up looks like one that only ends its sending direction. The latter does so right after its request.
-const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(250);
 /// Limits of the lingering close (the defaults of nginx): how long the client may send after the last response, in total and without a pause.
 const LINGER_TIME: Duration = Duration::from_secs(30);
 const LINGER_PAUSE: Duration = Duration::from_secs(5);
@@ -250,10 +249,17 @@ impl<S: ByteStream> ClientConnection<S> {
         if !is_no_wake {
             app.note_entry(&self.entry);
         }
-        let mut exchange = Exchange::new(self, request, port.max_body, timeouts);
+        let identity = RequestIdentity::read(
+            self.worker.route_table.borrow().app(app.id),
+            &request,
+            inbound.filled(),
+            self.client,
+        );
+        let session = identity.session;
+        let mut exchange = Exchange::new(self, request, identity, port.max_body, timeouts);
         let bytes = inbound.filled().len();
         let mut admission =
-            if is_no_wake { app.arrive_without_wake(NoWakeRequest::new(bytes)) } else { app.arrive(bytes) };
+            if is_no_wake { app.arrive_without_wake(NoWakeRequest::new(bytes)) } else { app.arrive(bytes, session) };
         loop {
             if matches!(admission, Ok(AdmissionResult::Held(_))) {
                 self.worker.note_held(&self.entry, app.id);

@@ -5,9 +5,9 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bellows_agent_core::traffic::{DeclineReason, RequestOutcome};
+use bellows_agent_core::traffic::{DeclineReason, RequestKey, RequestOutcome, ResultKind};
 
 use super::client::{AfterRequest, ClientConnection};
 use super::forward::{ForwardedResponse, ResponseForwarder};
@@ -22,11 +22,15 @@ use crate::buffer::PooledBuffer;
 use crate::config::ExchangeTimeouts;
 use crate::error_response::ErrorResponse;
 use crate::permit::RequestPermit;
+use crate::sticky::{RequestIdentity, SessionCookie};
 use crate::stream::{ByteStream, receive, send};
 use crate::tunnel::tunnel;
 
 /// Time that a client has in addition to the replica's, to read a response or to send a body.
 const CLIENT_EXTRA_TIME: Duration = Duration::from_secs(60);
+
+/// A client that gives up looks like one that only ends its sending direction. The latter does so right after its request.
+pub(super) const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(250);
 
 /// Most headers fit into this capacity.
 pub(super) const HEADER_CAPACITY: usize = 1000;
@@ -34,6 +38,8 @@ pub(super) const HEADER_CAPACITY: usize = 1000;
 pub(crate) struct Exchange<'c, S> {
     connection: &'c ClientConnection<S>,
     request: RequestHeader,
+    key: RequestKey,
+    cookie: Option<Box<SessionCookie>>,
     /// The part of the body that is not read yet.
     body: BodyFraming,
     max_body: u64,
@@ -44,6 +50,8 @@ pub(crate) struct Exchange<'c, S> {
     timeouts: ExchangeTimeouts,
     /// The client has ended its sending direction. It may still read.
     half_closed: bool,
+    /// The replica was told that the client has left, so the request is not sent again.
+    is_abandoned: bool,
 }
 
 pub(crate) enum ExchangeResult {
@@ -69,11 +77,24 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
     pub(crate) fn new(
         connection: &'c ClientConnection<S>,
         request: RequestHeader,
+        RequestIdentity { key, cookie, .. }: RequestIdentity,
         max_body: u64,
         timeouts: ExchangeTimeouts,
     ) -> Self {
         let (body, header) = (request.body, Vec::new());
-        Self { connection, body, request, max_body, body_allowance: max_body, header, timeouts, half_closed: false }
+        Self {
+            connection,
+            body,
+            request,
+            key,
+            cookie,
+            max_body,
+            body_allowance: max_body,
+            header,
+            timeouts,
+            half_closed: false,
+            is_abandoned: false,
+        }
     }
 
     /// Returns how many of these bytes belong to the body, and counts their content against its limit.
@@ -110,6 +131,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
         port: AppPort,
     ) -> ExchangeResult {
         let replica = permit.address().replica();
+        permit.set_key(self.key);
         let upstream = match self.connect(&permit, port).await {
             Ok(upstream) => upstream,
             Err(reason) => return ExchangeResult::Declined(permit, reason),
@@ -190,7 +212,11 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
         if !complete {
             inbound.consume(first); // a complete request stays in the buffer for a retry
         }
-        let response = self.exchange_bodies(inbound, &upstream, permit, retry, sent.is_ok()).await;
+        let mut response = self.exchange_bodies(inbound, &upstream, permit, retry, sent.is_ok()).await;
+        // A replica that closes its connection because the client has left has not failed.
+        if self.is_abandoned && matches!(response, Err(ExchangeError::Unreachable | ExchangeError::Replica(_))) {
+            response = Err(ExchangeError::Abort(RequestOutcome::ClientGone));
+        }
         if complete && !matches!(response, Err(ExchangeError::Unreachable)) {
             inbound.consume(first);
         }
@@ -211,7 +237,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
             return Ok(AfterRequest::Abort);
         }
         let complete = self.body.is_complete();
-        let reusable = header.persistent && complete && rest.is_empty();
+        let reusable = header.persistent && complete && rest.is_empty() && !self.is_abandoned;
         match upstream {
             UpstreamStream::Local(upstream) if reusable => self.connection.worker.pool.put_back(upstream),
             UpstreamStream::Remote(stream) if reusable => stream.end_keeping_connection(),
@@ -238,7 +264,9 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
             keep_alive: self.request.persistent,
             upgrade: self.request.upgrade.is_some(),
         };
+        let cookie = self.cookie.take();
         let forwarder = ResponseForwarder {
+            cookie: cookie.as_deref(),
             connection: self.connection,
             upstream,
             permit,
@@ -248,50 +276,100 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
             context,
             timeouts: self.timeouts,
         };
-        let mut response = pin!(forwarder.run());
-        let mut request = pin!(self.send_body(inbound, upstream, &request_complete));
-        poll_fn(|cx| {
-            if sending && let Poll::Ready(sent) = request.as_mut().poll(cx) {
-                sending = false;
-                // Once a response has started, no error response can be sent.
-                let abort = |error| {
-                    if response_started.get() { ExchangeError::Abort(RequestOutcome::ClientGone) } else { error }
-                };
-                sent.map_err(abort)?;
-            }
-            response.as_mut().poll(cx)
-        })
-        .await
+        let result = {
+            let mut response = pin!(forwarder.run());
+            let mut request = pin!(self.send_request(inbound, upstream, permit, &request_complete, &response_started));
+            poll_fn(|cx| {
+                if sending && let Poll::Ready(sent) = request.as_mut().poll(cx) {
+                    sending = false;
+                    sent?;
+                }
+                response.as_mut().poll(cx)
+            })
+            .await
+        };
+        self.cookie = cookie;
+        result
     }
 
-    /// Sends the rest of the body. Afterwards it buffers what the client sends, and notices when the client disconnects.
+    /// Sends the rest of the request, and tells the replica when the client leaves. An error ends the exchange.
+    ///
+    /// Otherwise the request stays counted until the replica answers, closes or times out, because it may still work on it.
+    async fn send_request(
+        &mut self,
+        inbound: &mut PooledBuffer,
+        upstream: &UpstreamStream,
+        permit: &RequestPermit,
+        request_complete: &Cell<bool>,
+        response_started: &Cell<bool>,
+    ) -> Result<(), ExchangeError> {
+        let client_gone = || ExchangeError::Abort(RequestOutcome::ClientGone);
+        let end = match self.send_body(inbound, upstream, request_complete).await {
+            Ok(end) => end,
+            // Once a response has started, no error response can be sent.
+            Err(_) if response_started.get() => return Err(client_gone()),
+            Err(error) => return Err(error),
+        };
+        match end {
+            SendingEnd::ReplicaClosed => return Ok(()),
+            SendingEnd::ClientGone if response_started.get() => return Err(client_gone()),
+            SendingEnd::ClientGone | SendingEnd::ClientHalfClosed => {}
+        }
+        if !response_started.get() {
+            permit.record(ResultKind::Abandoned);
+            if self.timeouts.response.is_none() {
+                // The deadline of a gRPC call has left with its client.
+                self.connection.set_deadlines(upstream, Some(self.timeouts.body));
+            }
+        }
+        self.is_abandoned = true;
+        poll_fn(|cx| upstream.poll_close(cx)).await.map_err(|_| client_gone())
+    }
+
+    /// Sends the rest of the body. Afterwards it buffers what the client sends, until the client leaves.
     async fn send_body(
         &mut self,
         inbound: &mut PooledBuffer,
         upstream: &UpstreamStream,
         request_complete: &Cell<bool>,
-    ) -> Result<(), ExchangeError> {
+    ) -> Result<SendingEnd, ExchangeError> {
         while !self.body.is_complete() {
             if inbound.is_empty() {
                 match receive(&self.connection.stream, inbound.spare()).await {
-                    Ok(0) | Err(_) => return Err(ExchangeError::Abort(RequestOutcome::ClientGone)),
+                    Ok(0) | Err(_) => return Ok(SendingEnd::ClientGone),
                     Ok(count) => inbound.advance(count),
                 }
             }
             let count = self.take_body(inbound.filled())?;
             self.connection.set_deadlines(upstream, self.timeouts.response);
             if send(upstream, &inbound.filled()[..count], b"").await.is_err() {
-                return Ok(()); // the replica may have responded before it closed the connection
+                return Ok(SendingEnd::ReplicaClosed);
             }
             inbound.consume(count);
         }
         request_complete.set(true);
-        poll_fn(|cx| match self.poll_client(cx, inbound) {
-            Ok(()) => Poll::Pending,
-            Err(_) => Poll::Ready(Err(ExchangeError::Abort(RequestOutcome::ClientGone))),
-        })
-        .await
+        let sent_at = Instant::now();
+        let end = poll_fn(|cx| {
+            let was_open = !self.half_closed;
+            match self.poll_client(cx, inbound) {
+                Err(_) => Poll::Ready(SendingEnd::ClientGone),
+                Ok(()) if was_open && self.half_closed && sent_at.elapsed() > HALF_CLOSE_WITHIN => {
+                    Poll::Ready(SendingEnd::ClientHalfClosed)
+                }
+                Ok(()) => Poll::Pending,
+            }
+        });
+        Ok(end.await)
     }
+}
+
+/// Why nothing more is sent to the replica.
+enum SendingEnd {
+    /// It may have responded before it closed the connection.
+    ReplicaClosed,
+    ClientGone,
+    /// The client has probably left. It still gets a response if the replica sends one.
+    ClientHalfClosed,
 }
 
 impl<S: ByteStream> ClientConnection<S> {

@@ -2,17 +2,19 @@
 
 use std::cell::Cell;
 
-use bellows_agent_core::traffic::RequestOutcome;
+use bellows_agent_core::traffic::{RequestOutcome, ResultKind};
 
 use super::client::ClientConnection;
 use super::exchange::{ExchangeError, HEADER_CAPACITY, RetryCheck};
 use super::framing::BodyFraming;
+use super::grpc_status::{GrpcTrailers, result_in};
 use super::response::{InvalidResponse, ResponseContext, ResponseHeader};
 use super::upstream_stream::UpstreamStream;
 use crate::buffer::PooledBuffer;
 use crate::config::ExchangeTimeouts;
 use crate::error_response::ErrorResponse;
 use crate::permit::RequestPermit;
+use crate::sticky::SessionCookie;
 use crate::stream::{ByteStream, receive, send};
 
 /// A response that was forwarded completely.
@@ -28,6 +30,7 @@ pub(super) struct ResponseForwarder<'a, S> {
     pub(super) connection: &'a ClientConnection<S>,
     pub(super) upstream: &'a UpstreamStream,
     pub(super) permit: &'a RequestPermit,
+    pub(super) cookie: Option<&'a SessionCookie>,
     pub(super) retry: RetryCheck,
     /// The body of the request was sent completely.
     pub(super) request_complete: &'a Cell<bool>,
@@ -41,13 +44,14 @@ impl<S: ByteStream> ResponseForwarder<'_, S> {
     pub(super) async fn run(self) -> Result<ForwardedResponse, ExchangeError> {
         let (mut buffer, mut header_text) = (PooledBuffer::new(), Vec::with_capacity(HEADER_CAPACITY));
         let (header, keep_alive) = self.read_header(&mut buffer, &mut header_text).await?;
-        self.permit.note_answer();
-        self.connection.count_response(header.status);
-        self.permit.response_began(header.status >= 500);
+        let mut trailers = self.begin_response(&header, &mut header_text);
         let mut body = header.body;
         let is_stream = !matches!(body, BodyFraming::Length(_));
         let timeout = if is_stream { self.timeouts.stream } else { Some(self.timeouts.body) };
         loop {
+            if let Some(kind) = trailers.as_mut().and_then(|trailers| trailers.read(body, buffer.filled())) {
+                self.permit.record(kind);
+            }
             let invalid = |_| self.failed(&header_text, "its chunked encoding is malformed");
             if header.removes_chunks {
                 let mut content = Vec::new();
@@ -75,6 +79,24 @@ impl<S: ByteStream> ResponseForwarder<'_, S> {
                 Ok(count) => buffer.advance(count),
             }
         }
+    }
+
+    /// Counts the response and adds the sticky cookie. Returns a reader if the result of a gRPC call is still to come.
+    fn begin_response(&self, header: &ResponseHeader, text: &mut Vec<u8>) -> Option<Box<GrpcTrailers>> {
+        self.permit.note_answer();
+        self.connection.count_response(header.status);
+        let kind = match header.status {
+            500.. => Some(ResultKind::Failure),
+            200 if self.connection.client.grpc && matches!(header.body, BodyFraming::Chunked(_)) => result_in(text),
+            200 if self.connection.client.grpc => result_in(text).or(Some(ResultKind::Success)),
+            _ => Some(ResultKind::Success),
+        };
+        self.permit.response_began(kind);
+        // A new session must not stay on a replica that has failed its first request.
+        if let Some(cookie) = self.cookie.filter(|_| kind != Some(ResultKind::Failure)) {
+            cookie.add_to(text, self.permit.address().replica());
+        }
+        kind.is_none().then(Box::default)
     }
 
     /// Sends the header, if it was not sent yet, and `count` bytes of the body. When the rewritten header is not longer than the received

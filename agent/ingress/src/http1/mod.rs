@@ -9,6 +9,7 @@ pub(super) mod exchange;
 pub(super) mod forward;
 pub(super) mod forwarded;
 pub(super) mod framing;
+mod grpc_status;
 pub(super) mod hop_by_hop;
 pub(super) mod request;
 pub(super) mod response;

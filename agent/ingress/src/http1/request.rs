@@ -155,8 +155,13 @@ impl RequestHeader {
     }
 
     pub(crate) fn user_agent<'b>(&self, bytes: &'b [u8]) -> &'b str {
-        let field = self.fields.iter().find(|(name, _)| text(bytes, name).eq_ignore_ascii_case("user-agent"));
-        field.map_or("", |(_, value)| text(bytes, value))
+        self.values(bytes, "user-agent").next().unwrap_or_default()
+    }
+
+    /// Returns the values of the fields with this name. A value that is not UTF-8 is empty.
+    pub(crate) fn values<'b>(&self, bytes: &'b [u8], name: &str) -> impl Iterator<Item = &'b str> {
+        let fields = self.fields.iter().filter(move |(own, _)| text(bytes, own).eq_ignore_ascii_case(name));
+        fields.map(move |(_, value)| text(bytes, value))
     }
 
     pub(crate) fn is_http10(&self) -> bool {

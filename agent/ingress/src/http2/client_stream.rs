@@ -25,6 +25,8 @@ pub(super) struct ClientH2Stream {
     grpc: bool,
     /// The client cancelled the request before a response had started.
     cancelled: Cell<bool>,
+    /// Counts the cancelled requests of the connection that are still being served.
+    abandoned: Rc<Cell<usize>>,
     /// The rest of the request is not read any more.
     read_closed: Cell<bool>,
     deadline: Deadline,
@@ -39,7 +41,11 @@ enum ResponseState {
 }
 
 impl ClientH2Stream {
-    pub(super) fn new(request: Request<RecvStream>, respond: SendResponse<Bytes>) -> Rc<Self> {
+    pub(super) fn new(
+        request: Request<RecvStream>,
+        respond: SendResponse<Bytes>,
+        abandoned: Rc<Cell<usize>>,
+    ) -> Rc<Self> {
         let (parts, body) = request.into_parts();
         let complete = body.is_end_stream();
         let (text, chunked) = header::request_text(&parts, complete);
@@ -49,6 +55,7 @@ impl ClientH2Stream {
             head_request: parts.method == http::Method::HEAD,
             grpc: header::is_grpc(&parts.headers),
             cancelled: Cell::new(false),
+            abandoned,
             read_closed: Cell::new(false),
             deadline: Deadline::default(),
             waker: RefCell::default(),
@@ -76,8 +83,9 @@ impl ClientH2Stream {
     }
 
     fn failed(&self, error: h2::Error) -> io::Error {
-        if matches!(*self.response.borrow(), ResponseState::Header(..)) {
-            self.cancelled.set(error.reason().is_some());
+        let is_cancelled = matches!(*self.response.borrow(), ResponseState::Header(..)) && error.reason().is_some();
+        if is_cancelled && !self.cancelled.replace(true) {
+            self.abandoned.set(self.abandoned.get() + 1);
         }
         io::Error::other(error)
     }

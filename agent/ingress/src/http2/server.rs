@@ -21,6 +21,8 @@ use crate::worker::IngressWorker;
 const MAX_RESET_STREAMS: usize = 64;
 /// Cancelled requests that may wait to be accepted. A client may cancel all requests of a page or of a batch at once.
 const MAX_PENDING_CANCELLED: usize = 4096;
+/// A cancelled request no longer counts against `MAX_STREAMS`, but its replica may work on. With this many, new requests are refused.
+const MAX_ABANDONED: usize = 4 * MAX_STREAMS as usize;
 /// A connection that cancels more requests than this within the period, before any response, is closed ("rapid reset" attack).
 const MAX_CANCELLED: u32 = 5_000;
 const CANCEL_PERIOD: Duration = Duration::from_secs(10);
@@ -49,6 +51,8 @@ where
 #[derive(Default)]
 struct StreamStats {
     open: Cell<usize>,
+    /// Those that the client has cancelled, and that still wait for their replica.
+    abandoned: Rc<Cell<usize>>,
     cancelled: RefCell<CancelCounter>,
     /// Requests count as cancelled when their tasks end, which may be after the last one was accepted.
     limit_exceeded: tokio::sync::Notify,
@@ -69,9 +73,13 @@ impl H2Server {
         loop {
             tokio::select! {
                 accepted = connection.accept() => match accepted {
+                    Some(Ok((_, mut respond))) if self.streams.abandoned.get() >= MAX_ABANDONED => {
+                        respond.send_reset(Reason::REFUSED_STREAM);
+                        self.streams.cancelled.borrow_mut().add(Instant::now());
+                    }
                     Some(Ok((request, respond))) => {
                         idle = false;
-                        self.serve_stream(ClientH2Stream::new(request, respond));
+                        self.serve_stream(ClientH2Stream::new(request, respond, self.streams.abandoned.clone()));
                     }
                     Some(Err(error)) => return tracing::debug!(%error, "an HTTP/2 connection failed"),
                     None => return,
@@ -110,6 +118,7 @@ impl H2Server {
             connection.serve().await;
             streams.open.set(streams.open.get() - 1);
             if stream.was_cancelled() {
+                streams.abandoned.set(streams.abandoned.get() - 1);
                 streams.cancelled.borrow_mut().add(Instant::now());
                 if streams.cancelled.borrow().exceeds_limit() {
                     streams.limit_exceeded.notify_one();

@@ -13,6 +13,7 @@ mod http2;
 mod links;
 mod proxies;
 mod rfc;
+mod sessions;
 mod smuggling;
 mod standby;
 mod support;

@@ -43,6 +43,7 @@ pub struct TestNode {
     tls: bool,
     max_body: Option<Bytes>,
     timeouts: RouteTimeouts,
+    sticky: Option<bellows_types::app::Sticky>,
 }
 
 impl TestNode {
@@ -69,7 +70,16 @@ impl TestNode {
         let config = IngressConfig { threads: 2, shared_ports: Vec::new(), ..config };
         let ingress = Ingress::start(&config, Arc::new(LoopbackDialer));
         let ingress = ingress.expect("an ingress starts");
-        let node = Self { ingress, port, app_port, protocol, tls, max_body: None, timeouts: RouteTimeouts::default() };
+        let node = Self {
+            ingress,
+            port,
+            app_port,
+            protocol,
+            tls,
+            max_body: None,
+            timeouts: RouteTimeouts::default(),
+            sticky: None,
+        };
         node.ingress.update_backends(APP, BackendUpdate { version: 1, full: true, policy, ..BackendUpdate::default() });
         node.open();
         node.listen(ListenerRole::Routes(node.port), node.port);
@@ -110,7 +120,13 @@ impl TestNode {
             timeouts: self.timeouts,
             ..IngressRoute::default()
         };
-        RoutedApp { app: APP, name: "web".to_owned(), routes: vec![route], ..RoutedApp::default() }
+        RoutedApp {
+            app: APP,
+            name: "web".to_owned(),
+            routes: vec![route],
+            sticky: self.sticky.clone(),
+            ..RoutedApp::default()
+        }
     }
 
     /// Each thread applies the new limit on its own, shortly afterwards.
@@ -122,6 +138,12 @@ impl TestNode {
     /// Like `set_max_body`.
     pub fn set_timeouts(&mut self, timeouts: RouteTimeouts) {
         self.timeouts = timeouts;
+        self.open();
+    }
+
+    /// Like `set_max_body`.
+    pub fn set_sticky(&mut self, sticky: bellows_types::app::Sticky) {
+        self.sticky = Some(sticky);
         self.open();
     }
 
