@@ -168,7 +168,9 @@ impl<'a> ClusterView<'a> {
 
     /// A trial replica would take jobs, so none starts while an override or a schedule allows no replica.
     pub fn needs_trial(&self, declared: &App) -> bool {
-        declared.needs_trial() && self.bounds(declared).is_none_or(|bounds| bounds.max > 0)
+        declared.needs_trial()
+            && self.stop_reason(declared).is_none()
+            && self.bounds(declared).is_none_or(|bounds| bounds.max > 0)
     }
 
     pub fn priority(&self, app: AppId) -> i32 {

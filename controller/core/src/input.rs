@@ -186,6 +186,9 @@ pub struct AppTraffic {
     /// The apps whose replicas have called it lately, or whose calls are queued.
     #[serde(default)]
     pub callers: Vec<AppId>,
+    /// The results of requests since the previous report.
+    #[serde(default)]
+    pub outcomes: Vec<bellows_types::outcomes::ReplicaOutcomes>,
     /// Requests of this ingress's own clients that are in replicas now, on any node. `None` from an agent that does not count them.
     #[serde(default)]
     pub forwarded: Option<u32>,

@@ -22,6 +22,7 @@ pub mod admission;
 pub mod autoscale;
 pub mod capacity;
 mod certificates;
+mod comparison;
 pub mod context;
 pub mod effect;
 pub mod events;

@@ -42,8 +42,10 @@ impl<'a> ClusterView<'a> {
         };
         let state = self.model.nodes.get(&origin.node).map(|node| node.state);
         let is_drained = matches!(state, Some(NodeState::Draining { .. })) && !declared.has_volumes();
+        let is_replaced =
+            self.state.apps.get(&origin.app).is_some_and(|status| status.to_replace.contains_key(&origin.id));
         let role = match role {
-            ReplicaRole::Current | ReplicaRole::Trial if !is_drained => role,
+            ReplicaRole::Current | ReplicaRole::Trial if !is_drained && !is_replaced => role,
             ReplicaRole::Trial | ReplicaRole::Outdated if origin.for_trial && !self.has_worked(declared, origin) => {
                 ReplicaRole::AbandonedTrial
             }

@@ -52,6 +52,15 @@ pub enum Request {
         /// `None` restarts the app. 0 selects the last other revision that worked.
         roll_back_to: Option<u32>,
     },
+    /// Ends the current step of a canary, or with `is_full` all steps.
+    Promote {
+        tenant: String,
+        name: String,
+        is_full: bool,
+    },
+    RestartReplica {
+        id: ReplicaId,
+    },
     Scale {
         tenant: String,
         name: String,

@@ -291,6 +291,10 @@ fn carry_out(ctx: &mut LeaderContext<'_>, token: Token, by: &str, key: String, a
             plan::kill::kill(ctx, id, by);
             Outcome::Done
         }
+        AdmittedAction::RestartReplica(id) => {
+            plan::replacements::restart(ctx, id, by);
+            Outcome::Done
+        }
         AdmittedAction::DeleteFile(node, label, state) => {
             ctx.state.volumes.delete(node, label, state);
             Outcome::Done

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::StandbyMode;
 use bellows_types::capability::{
-    APP_LOGS, LOOPBACK_ROUTES, NO_WAKE, REPLICA_PORTS, ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY,
+    APP_LOGS, CANARIES, LOOPBACK_ROUTES, NO_WAKE, REPLICA_PORTS, ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY, STICKY,
 };
 use bellows_types::feature_level;
 use bellows_types::{AppId, AppSpec, Generation, NodeId};
@@ -176,6 +176,8 @@ fn release(
         app.notices.extend(ignored_fields(view, &app.spec));
         app.notices.extend(stop_grace_needs_restart(view, &app.spec));
         app.notices.extend(super::ports::blocking_notice(view, &app.spec));
+        app.notices.extend(super::rollouts::returning_secrets(view, &app.spec));
+        app.notices.extend(super::rollouts::skipped_canary(view, &app.spec));
         app.notices.extend(frozen_with_volume(&app.spec));
         app.notices.extend(projects::dropped_volumes(view, &app.spec));
         app.notices.extend(signals::missing_reader(view, &app.spec));
@@ -232,8 +234,9 @@ fn stop_grace_needs_restart(view: &ClusterView<'_>, spec: &AppSpec) -> Option<St
 
 fn check_policy_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
     let newest = spec
-        .field_of_observability_level()
-        .map(|field| (field, feature_level::OBSERVABILITY))
+        .field_of_rollouts_level()
+        .map(|field| (field, feature_level::ROLLOUTS))
+        .or(spec.field_of_observability_level().map(|field| (field, feature_level::OBSERVABILITY)))
         .or(spec.field_of_projects_level().map(|field| (field, feature_level::PROJECTS)))
         .or(spec.field_of_elasticity_level().map(|field| (field, feature_level::ELASTICITY)))
         .or(spec.standby().map(|_| ("policy.standby", feature_level::STANDBY)));
@@ -321,6 +324,8 @@ fn ignored_fields(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
         (ROUTE_CERTIFICATES, "the certificates of routes"),
         (NO_WAKE, "the `no_wake` of routes"),
         (LOOPBACK_ROUTES, "the loopback ports of routes"),
+        (CANARIES, "the shares of `canary`"),
+        (STICKY, "sticky sessions"),
         (APP_LOGS, "the fields of `logs`"),
         (REPLICA_PORTS, "the fields of `prometheus`"),
     ]

@@ -12,6 +12,7 @@ mod permissions;
 pub mod ports;
 mod projects;
 mod relations;
+pub(crate) mod rollouts;
 mod runs;
 mod secrets;
 mod signals;
@@ -28,7 +29,7 @@ use crate::model::apply::nearest;
 use crate::model::command::{Change, OperationStart, Outcome, Refusal};
 use crate::model::operations::{TransferSource, Work};
 use crate::model::permitted::PermittedOptions;
-use crate::plan::kill;
+use crate::plan::{kill, replacements};
 use crate::request::{Request, Requester};
 
 /// For operations that move no volume, and as the fixed part of the others.
@@ -65,6 +66,7 @@ pub enum AdmittedAction {
     /// Orphans are not in the log, so their removal is not either.
     StopReplicas(Vec<ReplicaId>),
     KillReplica(ReplicaId),
+    RestartReplica(ReplicaId),
     DeleteFile(NodeId, VolumeLabel, VolumeFileState),
 }
 
@@ -107,6 +109,10 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         }
         Request::Revise { tenant, name, roll_back_to } => {
             apps::revise(ctx, model.find_app(&tenant, &name)?, roll_back_to)?
+        }
+        Request::Promote { tenant, name, is_full } => rollouts::promote(ctx, model.find_app(&tenant, &name)?, is_full)?,
+        Request::RestartReplica { id } => {
+            replacements::check_restart(view, id).map(|()| AdmittedAction::RestartReplica(id))?.into()
         }
         Request::Scale { tenant, name, replicas, expected } => {
             Change::ScaleApp { tenant, name, replicas, expected }.into()

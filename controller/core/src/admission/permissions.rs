@@ -57,7 +57,12 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
             let pruned = prune_except.as_ref().map(|kept| relations::pruned(model, apps, kept)).transpose()?;
             pruned.into_iter().flatten().try_for_each(|app| account.check(Delete, view.target_of(app)))
         }
-        Request::Revise { tenant, name, .. } => account.check(Apply, App(tenant, name)),
+        Request::Revise { tenant, name, .. } | Request::Promote { tenant, name, .. } => {
+            account.check(Apply, App(tenant, name))
+        }
+        Request::RestartReplica { id } => {
+            view.state.replicas.get(*id).map_or(Ok(()), |replica| account.check(Apply, view.target_of(replica.app)))
+        }
         Request::Scale { tenant, name, .. } => account.check(Scale, App(tenant, name)),
         Request::OverrideScale(request) => account.check(Scale, App(&request.tenant, &request.name)),
         Request::SetMetric(update) => account.check(Metric, App(&update.tenant, &update.app)),

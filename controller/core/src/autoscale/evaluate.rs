@@ -86,7 +86,7 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
         ctx.state.to_plan.insert(app);
         ctx.emit(EventKind::Scaled, EventSubject::app(app), reason);
         callers::pass_on(ctx, app);
-    } else if scaling.surplus != surplus {
+    } else if scaling.surplus != surplus || (scaling.reading.overdue_starts > 0 && requests.held > 0) {
         ctx.state.to_plan.insert(app);
     }
     metrics::report_changes(ctx, declared);
@@ -226,7 +226,7 @@ fn read_demand(
         start_time: if returns_from_standby { Millis(0) } else { time_to_first_answer(view.now, status) },
         is_required_by_callers: status.callers.requires_replica
             && bounds.policies.iter().any(ScalingPolicy::counts_requests),
-        overdue_starts: super::overdue_starts::count(view, declared, status),
+        overdue_starts: u32::try_from(super::overdue_starts::find(view, declared, status).len()).unwrap_or(u32::MAX),
         missing_metrics: Vec::new(),
         required_by_metrics: 0,
     };
@@ -262,7 +262,7 @@ fn concurrency(
         service_us: requests.service_us(view.now),
         is_stalled: requests.is_stalled(view.now),
         is_answering: requests.is_answering(view.now, status.scaling.as_ref()?.decided_at),
-        ready: status.counts.current_ready + status.counts.outdated_ready,
+        ready: status.counts.ready(),
         start_time: status.start_time.unwrap_or_default(),
     }))
 }

@@ -9,7 +9,7 @@ mod hold;
 pub mod idle_grace;
 pub mod memory;
 pub mod metrics;
-mod overdue_starts;
+pub mod overdue_starts;
 pub mod policy;
 pub mod quota;
 pub mod readers;

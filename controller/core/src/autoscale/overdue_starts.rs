@@ -1,7 +1,9 @@
 //! Starts another replica beside a woken one whose start began in the background and does not get ready.
 //!
-//! That start may have missed its database, or may wait for a migration. The two look the same, so it is not ended.
+//! That start may have missed its database, or may wait for a migration. The two look the same, so it is ended
+//! only if requests wait and no other replica may start.
 
+use bellows_types::ReplicaId;
 use bellows_types::units::{CpuMilli, Millis};
 
 use crate::context::ClusterView;
@@ -16,10 +18,10 @@ const LOADING_CPU: CpuMilli = CpuMilli(250);
 /// A server that only answers its health checks uses less.
 const IDLE_CPU: CpuMilli = CpuMilli(20);
 
-/// Returns how many replicas in service are such starts.
-pub(super) fn count(view: &ClusterView<'_>, declared: &App, status: &AppStatus) -> u32 {
+/// Returns the replicas in service that are such starts.
+pub(super) fn find(view: &ClusterView<'_>, declared: &App, status: &AppStatus) -> Vec<ReplicaId> {
     if status.counts.current == status.counts.current_ready {
-        return 0;
+        return Vec::new();
     }
     let health = &declared.serving().spec.health;
     let first_check = health.startup.iter().chain(&health.readiness).map(|check| check.initial_delay).max();
@@ -33,5 +35,14 @@ pub(super) fn count(view: &ClusterView<'_>, declared: &App, status: &AppStatus) 
         is_unready && replica.counts().current > 0 && !is_working && observed.running_for >= limit
     };
     let replicas = status.standby.replicas.iter().filter_map(|id| view.state.replicas.get(*id));
-    u32::try_from(replicas.filter(is_overdue).count()).unwrap_or(u32::MAX)
+    replicas.filter(is_overdue).map(|replica| replica.id).collect()
+}
+
+/// Returns one of them if they fill all places that the app may have, and requests wait.
+pub fn find_blocking(view: &ClusterView<'_>, declared: &App) -> Option<ReplicaId> {
+    let status = view.state.apps.get(&declared.id).filter(|status| status.requests.held > 0)?;
+    let max = view.bounds(declared)?.max;
+    let most = if declared.stops_first() { 1 } else { max };
+    let overdue = find(view, declared, status);
+    overdue.first().copied().filter(|_| overdue.len() >= most as usize)
 }

@@ -7,7 +7,7 @@ use crate::certificates;
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind, OrderAction};
 use crate::events::{liveness, node_ports, sessions, terminated, traffic, volumes};
-use crate::ids::{AppId, NodeId};
+use crate::ids::{AppId, NodeId, RevisionNumber};
 use crate::input::{ExitStatus, Lifecycle};
 use crate::model::App;
 use crate::model::access::AccessChange;
@@ -16,6 +16,7 @@ use crate::model::operations::Operation;
 use crate::operations::{self, secret_rollout};
 use crate::plan::{allowances, orders, trial};
 use crate::state::app::AppStatus;
+use crate::state::release_check::ReleaseCheck;
 use crate::state::replica::{OwnershipStatus, Reachability, ReplicaRole, ReplicaSlot, RetirementStage};
 use crate::state::scaling::ScalingState;
 use crate::state::schedule::BoundsSource;
@@ -71,6 +72,10 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
         Change::Access(change) if matches!(**change, AccessChange::SetQuota { .. }) => {
             ctx.state.quotas = Default::default();
             ctx.plan_all();
+        }
+        Change::SetRollout { app, phase, .. } => {
+            ctx.state.apps.entry(*app).or_default().release.proposed.take_if(|(proposed, _)| proposed == phase);
+            app_changed(ctx, *app);
         }
         Change::RecordPorts { .. } => node_ports::recorded(ctx),
         Change::Pool(change) => ctx.state.pools.note_committed(&change.key),
@@ -264,6 +269,27 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lea
     }
     if before.1 != newest || serving == newest {
         status.trial = Default::default();
+    }
+    update_release_check(status, declared, before);
+}
+
+/// `serving` and `newest` are the first revisions of the programs before the change. They are 0 for a new leader.
+fn update_release_check(status: &mut AppStatus, declared: &App, (serving, newest): (RevisionNumber, RevisionNumber)) {
+    let Some(good) = declared.fallback() else {
+        let check = std::mem::take(&mut status.release);
+        if check.latest.counts().requests > 0 && declared.current.runs_like(newest) {
+            status.outcomes.of_good_revision = check.latest;
+        }
+        return;
+    };
+    if newest != declared.current.runs_since {
+        let is_unopened = good.runs_like(serving) || status.release.has_never_run();
+        status.release = ReleaseCheck { starts: is_unopened.then_some(0), ..ReleaseCheck::default() };
+    } else if declared.rollout.keeps_previous()
+        || (declared.current.spec.release.ignores_errors && declared.is_on_trial())
+    {
+        // The log has the stop by now, or an operator has resumed the rollout.
+        status.release.stopped = None;
     }
 }
 

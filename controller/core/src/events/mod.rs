@@ -5,6 +5,7 @@ pub mod changes;
 pub mod inventory;
 pub mod liveness;
 pub mod node_ports;
+mod outcomes;
 pub mod replica_report;
 pub mod sessions;
 mod standby;

@@ -34,12 +34,25 @@ pub fn running(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaRe
     }
 }
 
+/// The replica's program has never run, so it has opened no data.
+fn note_unused_start(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    let Replica { app, revision, .. } = *ctx.state.replicas.at(slot);
+    let is_newest = ctx.model.apps.get(&app).is_some_and(|declared| declared.current.runs_like(revision));
+    let starts = ctx.state.apps.get_mut(&app).and_then(|status| status.release.starts.as_mut());
+    if let Some(starts) = starts.filter(|_| is_newest) {
+        *starts = starts.saturating_sub(1);
+    }
+}
+
 pub fn ended(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport, end: Termination) {
     match ctx.state.replicas.find(report.id) {
         Some(slot) if ctx.state.replicas.at(slot).node == node => {
             // A retirement is forgotten with the connection, but the agent's journal knows that the end was ordered.
             let ordered = end.requested || ctx.state.replicas.at(slot).retirement.is_some();
             let crashed = !ordered && end.reason.code != EXITED && end.exit != ExitStatus::Unknown;
+            if end.exit == ExitStatus::NotStarted && report.attempt <= 1 {
+                note_unused_start(ctx, slot);
+            }
             terminated::end_reported(ctx, slot, end, crashed);
         }
         Some(_) => {}
@@ -241,6 +254,7 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaReport) 
         role,
         surplus: false,
         reachability: Reachability::Reachable,
+        is_released: false,
         is_last_resort: false,
         observed: ObservedReplica::default(),
         retirement: None,

@@ -68,7 +68,9 @@ fn set_in_flight(ctx: &mut LeaderContext<'_>, node: NodeId, id: ReplicaId, reque
 }
 
 fn set_ingress_counts(ctx: &mut LeaderContext<'_>, node: NodeId, counts: AppTraffic) {
-    let AppTraffic { app, held, forwarded, arrivals, refused, last_refusal, oldest_held, metered, callers } = counts;
+    let AppTraffic { app, held, forwarded, arrivals, refused, last_refusal, oldest_held, metered, callers, outcomes } =
+        counts;
+    outcomes.into_iter().for_each(|outcomes| super::outcomes::take_in(ctx, app, outcomes));
     callers.into_iter().for_each(|caller| crate::autoscale::callers::note_call(ctx, caller, app));
     let Some(requests) = ctx.state.apps.get_mut(&app).map(|status| &mut status.requests) else {
         return;

@@ -3,6 +3,7 @@
 use super::{Checker, Groups};
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::input::Lifecycle;
+use crate::model::rollout::RolloutPhase;
 use crate::plan::eviction::UNREADY_FOR_TRIAL;
 use crate::state::allowance::GrantedAllowance;
 use crate::state::app::AppStatus;
@@ -92,7 +93,7 @@ impl<'a> Checker<'a> {
         for (name, stored, actual) in rows {
             self.require(stored == actual, 3, || format!("{id} has {name} {stored}, actual {actual}"));
         }
-        let works = |one: &Replica| one.observed.ready_after.is_some() && one.role.gets_requests() && one.is_awake();
+        let works = |one: &Replica| one.observed.ready_after.is_some() && one.gets_requests() && one.is_awake();
         let working = replicas.iter().filter(|one| counts(one) && !is_stopping(one) && works(one));
         let cpu = working.fold(CpuMilli(0), |sum, one| sum + one.observed.used.cpu);
         self.require(cpu == stored.used_cpu, 3, || format!("{id} uses {}, actual {cpu}", stored.used_cpu));
@@ -116,7 +117,7 @@ impl<'a> Checker<'a> {
             (counts(one) || is_kept(one))
                 && one.observed.ever_ready
                 && !is_stopping(one)
-                && one.role.gets_requests()
+                && one.gets_requests()
                 && (one.is_awake() || one.role == ReplicaRole::Current)
         };
         let takes_requests =
@@ -197,7 +198,9 @@ impl<'a> Checker<'a> {
         });
         let trials = replicas.iter().filter(|one| one.role == ReplicaRole::Trial && one.retirement.is_none());
         let trials = trials.filter(|one| one.start_order.is_some() && counts(one)).count();
-        self.require(trials <= 1, 20, || format!("{id} starts {trials} replicas of a revision on trial"));
+        self.require(trials <= 1 || matches!(declared.rollout, RolloutPhase::Canary { .. }), 20, || {
+            format!("{id} starts {trials} replicas of a revision on trial")
+        });
     }
 
     fn check_policies(&mut self, id: AppId, bounds: &Autoscaling, scaling: &ScalingState) {

@@ -77,6 +77,12 @@ pub enum Change {
         app: AppId,
         revision: RevisionNumber,
     },
+    /// Ignored if the app runs another program by now, or if the phase is outdated.
+    SetRollout {
+        app: AppId,
+        revision: RevisionNumber,
+        phase: super::rollout::RolloutPhase,
+    },
     /// The trial of this revision took longer than its `rollback_after`: the last good one is declared again. Only earlier releases
     /// write this.
     RollBack {

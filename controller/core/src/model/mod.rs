@@ -18,6 +18,7 @@ pub mod permitted;
 pub mod pools;
 pub mod quota;
 mod release;
+pub mod rollout;
 pub mod route_index;
 pub mod routes;
 pub mod runs;
@@ -147,6 +148,8 @@ pub struct App {
     pub run: Option<Box<runs::RunRecord>>,
     #[serde(default)]
     pub runs: runs::AppRuns,
+    #[serde(default)]
+    pub rollout: rollout::RolloutPhase,
 }
 
 /// A number of replicas that applies instead of a policy. It expires without an entry in the log.

@@ -12,7 +12,8 @@ const MAX_SAME_RANGES: usize = 16;
 impl App {
     /// Returns the revision that replacements and growth use: while the newest one waits or is on trial, the last one that worked.
     pub fn serving(&self) -> &Revision {
-        self.fallback().filter(|_| self.runs.waits || !self.has_no_trial()).unwrap_or(&self.current)
+        let is_kept = || self.runs.waits || self.rollout.keeps_previous() || !self.has_no_trial();
+        self.fallback().filter(|_| is_kept()).unwrap_or(&self.current)
     }
 
     /// Returns the revision of a new replica, which is the newest one for a trial.
@@ -115,7 +116,10 @@ impl App {
 
     /// An app that is declared with 0 replicas stays at 0. With policies a replica may start at any moment, so the revision is tried.
     pub fn needs_trial(&self) -> bool {
-        !self.runs.waits && self.is_on_trial() && (self.wanted > 0 || matches!(self.current.spec.scale, Scale::Auto(_)))
+        !self.runs.waits
+            && !self.rollout.keeps_previous()
+            && self.is_on_trial()
+            && (self.wanted > 0 || matches!(self.current.spec.scale, Scale::Auto(_)))
     }
 
     /// Takes over what is known of an earlier revision that runs the same program.

@@ -89,8 +89,14 @@ pub struct AppRuns {
     /// The newest revision whose job or `before_release` was started.
     pub started_for: RevisionNumber,
     pub succeeded_for: RevisionNumber,
+    /// When the job or `before_release` last succeeded. Only metrics read it, so an earlier version may drop it.
+    #[serde(default)]
+    pub succeeded_at: Option<Timestamp>,
     /// Times of the schedule up to this one were run or skipped.
     pub scheduled_until: Timestamp,
+    /// The first of the times that were skipped since the last scheduled run, and the latest cause. Only views read it.
+    #[serde(default)]
+    pub skipped: Option<(Timestamp, String)>,
     /// The newest revision may not start before its `depends_on` and `before_release` are met. The last good one serves meanwhile.
     pub waits: bool,
 }

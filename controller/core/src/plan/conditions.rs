@@ -78,7 +78,9 @@ fn dependency_problem(view: &ClusterView<'_>, other: &App) -> Option<&'static st
     }
     let ready = view.state.apps.get(&other.id).map_or(0, |status| status.counts.current_ready);
     match view.wanted(other.id) {
-        _ if other.runs.waits || view.needs_trial(other) => Some("does not run its newest revision yet"),
+        _ if other.runs.waits || view.needs_trial(other) || view.stop_reason(other).is_some() => {
+            Some("does not run its newest revision yet")
+        }
         _ if view.is_paused(other) => Some("is stopped for a moment"),
         0 => view.bounds(other).is_none().then_some("is scaled to 0 replicas"),
         _ => (ready == 0).then_some("is not ready"),
@@ -87,7 +89,10 @@ fn dependency_problem(view: &ClusterView<'_>, other: &App) -> Option<&'static st
 
 /// Returns whether no replica of the serving revision may start now.
 pub fn blocks_starts(view: &ClusterView<'_>, declared: &App) -> bool {
-    declared.is_serving_revision_waiting() || (declared.recreates() && may_run_other_revision(view, declared))
+    let is_returning = view.state.apps.get(&declared.id).is_some_and(|status| status.release.is_returning());
+    declared.is_serving_revision_waiting()
+        || (is_returning && !declared.is_on_trial())
+        || (declared.recreates() && may_run_other_revision(view, declared))
 }
 
 fn may_run_other_revision(view: &ClusterView<'_>, declared: &App) -> bool {

@@ -36,6 +36,11 @@ pub fn note_crash_in_standby(ctx: &mut LeaderContext<'_>, app: AppId, node: Node
     ctx.plan_at(app, retry);
 }
 
+/// Ranks a node lower for an app whose replica has failed requests there.
+pub fn note_errors(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId) {
+    distrust_node(&mut ctx.state.apps.entry(app).or_default().backoff, node, ctx.now, ctx.limits);
+}
+
 /// Returns when the replacement may start.
 fn delay_replacement(delay: &mut CrashDelay, now: Timestamp, limits: &Limits) -> Timestamp {
     delay.level = if now < delay.last_crash + limits.crash_memory { delay.level + 1 } else { 1 };

@@ -2,8 +2,10 @@
 
 pub mod allowances;
 pub mod bookings;
+mod canary;
 pub mod claims;
 pub mod conditions;
+mod deferral;
 pub mod drains;
 pub mod eviction;
 pub mod failures;
@@ -12,6 +14,7 @@ pub mod kill;
 pub mod orders;
 pub mod prefetch;
 pub mod rebalance;
+pub mod replacements;
 pub mod replica_plan;
 pub mod restore;
 pub mod retire;

@@ -72,6 +72,9 @@ fn retirement_reason(view: &ClusterView<'_>, slot: ReplicaSlot, current: bool) -
         let text = format!("node {} is being drained; {state}", view.node_name(replica.node));
         return (RetirementCause::Drained, Reason::new("drained", text));
     }
+    if let Some(reason) = view.state.apps.get(&app).and_then(|status| status.to_replace.get(&replica.id)) {
+        return (RetirementCause::Drained, reason.clone());
+    }
     let serving = view.model.apps.get(&app).map(|declared| declared.serving());
     let moved = view.state.apps.get(&app).and_then(|status| status.moves.running.get(&replica.id));
     if let Some(moved) = moved.filter(|_| serving.is_some_and(|one| one.runs_like(replica.revision))) {

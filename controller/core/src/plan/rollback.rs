@@ -12,7 +12,7 @@ use crate::model::command::Change;
 use crate::model::{App, Revision, callers};
 
 /// The proposal is refused if the app or one of its routes changes before it is committed.
-const REPEAT_AFTER: Millis = Millis(2_000);
+pub(super) const REPEAT_AFTER: Millis = Millis(2_000);
 
 /// Returns to the last good revision when the trial has lasted for `rollback_after`.
 pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
@@ -34,11 +34,11 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
     {
         return;
     }
-    let is_running = view.needs_trial(declared) || view.wanted(app) > 0;
+    let is_running = view.needs_trial(declared) || view.wanted(app) > 0 || view.stop_reason(declared).is_some();
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
-    if !is_running && !status.has_crashed() {
+    if status.release.is_working || (!is_running && !status.has_crashed()) {
         status.trial.watched_since = None;
         return;
     }

@@ -3,7 +3,9 @@
 use bellows_types::AppId;
 
 use super::replica_plan::{PlanInput, ReplicaPlan};
-use super::{allowances, conditions, drains, eviction, failures, rebalance, retire, rollback, rollout};
+use super::{
+    allowances, canary, conditions, deferral, drains, eviction, failures, rebalance, retire, rollback, rollout,
+};
 use super::{standby, start, surplus, trial, workers};
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::App;
@@ -69,6 +71,7 @@ fn follow_up(ctx: &mut LeaderContext<'_>, declared: &App, features: Features) ->
     crate::routing::mark_asleep(ctx, app);
     if features.has_standby {
         standby::retire_outdated(ctx, app);
+        standby::retire_overdue_start(ctx, declared);
     }
     if !features.is_changing {
         if features.has_standby {
@@ -80,6 +83,8 @@ fn follow_up(ctx: &mut LeaderContext<'_>, declared: &App, features: Features) ->
     retire::shorten_stops(ctx, app);
     drains::enforce_deadlines(ctx, app);
     retire::advance_all(ctx, app);
+    canary::follow_up(ctx, declared);
+    deferral::plan(ctx, declared);
     trial::end_abandoned(ctx, app);
     let is_frozen = trial::record_passed_before_restore(ctx, app);
     if !is_frozen {
@@ -221,6 +226,7 @@ fn finish(ctx: &mut LeaderContext<'_>, declared: &App, features: Features, is_fr
         trial::record_good(ctx, app);
     }
     if features.is_changing {
+        canary::route(ctx, declared);
         rollback::roll_back_if_due(ctx, app);
         rollout::report(ctx, app);
         rollout::watch_progress(ctx, app);
@@ -249,6 +255,7 @@ pub(super) fn postpone_for_newer_data(ctx: &mut LeaderContext<'_>, app: AppId) -
 fn plan_input(ctx: &mut LeaderContext<'_>, declared: &App, features: Features) -> PlanInput {
     let (app, view) = (declared.id, ctx.view());
     let wanted = view.wanted(app);
+    let for_share = if features.is_changing { view.wanted_serving(declared) } else { wanted };
     let unparkable = if features.is_changing { retire::unparkable(&view, app) } else { 0 };
     let budget = declared.current.spec.disruption_budget;
     let is_drain_urgent = budget.is_some() && workers::is_drain_urgent(&view, app);
@@ -265,7 +272,7 @@ fn plan_input(ctx: &mut LeaderContext<'_>, declared: &App, features: Features) -
         status.assumed = 0;
     }
     // The last good replica never gives way to the test replica, also when the wanted number has fallen since.
-    let wanted = wanted - u32::from(status.trial.replaces_one && wanted > 1);
+    let wanted = for_share.min(wanted - u32::from(status.trial.replaces_one && wanted > 1));
     PlanInput {
         wanted,
         observed: status.counts,

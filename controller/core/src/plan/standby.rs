@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use super::eviction::evict_standby_for_trial;
 use super::retire::{is_retirable, retire};
 use super::start::start_replicas;
+use crate::autoscale::overdue_starts;
 use crate::capacity::borrowing::may_start_on_borrowed_cpu;
 use crate::capacity::ledger::{available_to, is_pledged};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
@@ -270,6 +271,15 @@ pub fn retire_outdated(ctx: &mut LeaderContext<'_>, app: AppId) {
             ),
         };
         retire(ctx, slot, cause, reason, None);
+    }
+}
+
+/// Replaces a start that began in the background and hangs, if it keeps every other replica from starting.
+pub fn retire_overdue_start(ctx: &mut LeaderContext<'_>, declared: &App) {
+    let slot = overdue_starts::find_blocking(&ctx.view(), declared).and_then(|id| ctx.state.replicas.find(id));
+    if let Some(slot) = slot.filter(|slot| is_retirable(ctx.state.replicas.at(*slot))) {
+        let text = "it started in the background and has not become ready; requests wait for its place";
+        retire(ctx, slot, RetirementCause::Drained, Reason::new("start_overdue", text), None);
     }
 }
 

@@ -250,11 +250,18 @@ fn start(
         role,
         surplus: false,
         reachability: Reachability::Reachable,
+        is_released: false,
         is_last_resort: false,
         observed: ObservedReplica::default(),
         retirement: None,
         standby: None,
     });
+    let is_newest = ctx.model.apps.get(&app).is_some_and(|declared| declared.current.number == revision.number);
+    if let Some(starts) =
+        ctx.state.apps.get_mut(&app).and_then(|status| status.release.starts.as_mut()).filter(|_| is_newest)
+    {
+        *starts += 1;
+    }
     if let Some(status) = ctx.state.node_mut(node) {
         status.draws = status.draws.wrapping_add(1);
     }
@@ -285,10 +292,12 @@ pub fn report_unplaced(ctx: &mut LeaderContext<'_>, app: AppId, missing: u32, re
     if missing == 0 {
         // A trial without room stays reported while nothing else is missing.
         let status = ctx.state.apps.get(&app);
-        let waits = status
-            .is_some_and(|status| status.unplaced.as_ref().is_some_and(|one| one.trial) && status.counts.trial == 0);
+        let wanted_trials = || ctx.model.apps.get(&app).map_or(0, |declared| ctx.view().wanted_trials(declared));
+        let waits = status.is_some_and(|status| {
+            status.unplaced.as_ref().is_some_and(|one| one.trial) && status.counts.trial < wanted_trials()
+        });
         let on_trial = ctx.model.apps.get(&app).is_some_and(|declared| declared.is_on_trial());
-        if !trial && waits && on_trial {
+        if !trial && waits {
             return;
         }
         ctx.state.unplaced.remove(&app);

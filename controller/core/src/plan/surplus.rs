@@ -16,6 +16,9 @@ pub fn mark(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     }
     let before = std::mem::take(&mut status.surplus);
+    // Canaries carry a part of the load, and of the surplus.
+    let replicas = status.counts.current + status.counts.canary;
+    let count = u64::from(count) * u64::from(status.counts.current) / u64::from(replicas.max(1));
     let victims = future_victims(&ctx.view(), app, count as usize);
     let marked: BTreeSet<ReplicaId> = victims.into_iter().map(|slot| ctx.state.replicas.at(slot).id).collect();
     for id in before.symmetric_difference(&marked) {

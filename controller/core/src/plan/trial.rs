@@ -5,11 +5,13 @@
 //!                ▲                     └──▶ it crashes ──▶ the next one starts after a back-off
 //!                └── meanwhile the last good revision is replaced, drained and scaled as if nothing had been applied
 //! ```
-//! A trial replica gets no requests, also when its trial is abandoned. An app's first revision has no trial: there is nothing to protect.
+//! A trial replica gets requests only after `min_ready`, as `canary` decides. An app's first revision has no trial: there is nothing to protect.
 
+use super::canary;
 use super::eviction::evict_for_trial;
-use super::retire::{drain_deadline, may_retire, retire};
+use super::retire::{drain_deadline, retire};
 use super::start::{report_unplaced, start_replicas};
+use super::victims::victims;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, ReplicaId};
@@ -34,7 +36,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     };
     note_pause(ctx, declared);
-    let wanted = u32::from(ctx.view().needs_trial(declared) && !ctx.view().is_paused(declared));
+    let wanted = ctx.view().wanted_trials(declared);
     // A node that did not report to this leader yet may run the trial.
     let unknown_nodes = ctx.view().may_miss_replicas();
     let Some(status) = ctx.state.apps.get_mut(&app) else {
@@ -46,9 +48,10 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     // Missing good replicas come first, except in the room that was made for the trial.
     let good_missing = status.unplaced.as_ref().is_some_and(|unplaced| !unplaced.trial);
     if running + waiting < wanted && !good_missing && !unknown_nodes {
-        let placed = start_replicas(ctx, app, 1, StartReason::Trial);
-        report_unplaced(ctx, app, 1 - placed, StartReason::Trial);
-        if placed == 0 {
+        let missing = wanted - running - waiting;
+        let placed = start_replicas(ctx, app, missing, StartReason::Trial);
+        report_unplaced(ctx, app, missing - placed, StartReason::Trial);
+        if running + placed == 0 {
             return_room(ctx, app);
         }
     }
@@ -61,6 +64,9 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     if running > wanted {
         end_trials(ctx, app, ReplicaRole::Trial, running - wanted);
     }
+    if ctx.view().stop_reason(declared).is_some() {
+        return_room(ctx, app);
+    }
 }
 
 /// Tries the revision although good replicas are missing, once they have found no room for a while. An app with a backlog may want more
@@ -69,8 +75,7 @@ pub fn plan_despite_missing(ctx: &mut LeaderContext<'_>, app: AppId) {
     let view = ctx.view();
     let (Some(declared), Some(status)) = (ctx.model.apps.get(&app), view.state.apps.get(&app)) else { return };
     let Some(missing) = status.unplaced.as_ref().filter(|unplaced| !unplaced.trial) else { return };
-    let is_waiting = view.needs_trial(declared)
-        && !view.is_paused(declared)
+    let is_waiting = view.wanted_trials(declared) > 0
         && status.counts.trial == 0
         && !status.trial.backoff.delay.is_pending(view.now);
     let is_room_coming = view.state.bookings.replicas_of(app) > 0 || view.may_miss_replicas();
@@ -118,14 +123,8 @@ fn return_room(ctx: &mut LeaderContext<'_>, app: AppId) {
 }
 
 fn end_trials(ctx: &mut LeaderContext<'_>, app: AppId, role: ReplicaRole, count: u32) {
-    let trials: Vec<ReplicaSlot> = ctx
-        .view()
-        .replicas_of(app)
-        .filter(|(_, replica)| replica.role == role && may_retire(replica))
-        .map(|(slot, _)| slot)
-        .take(count as usize)
-        .collect();
-    for slot in trials {
+    let is_tested = ctx.model.apps.get(&app).is_some_and(|declared| ctx.view().needs_trial(declared));
+    for slot in victims(&ctx.view(), app, role, count as usize) {
         let replica = ctx.state.replicas.at(slot);
         let text = match drain_deadline(&ctx.view(), replica.node) {
             Some(_) => {
@@ -134,44 +133,64 @@ fn end_trials(ctx: &mut LeaderContext<'_>, app: AppId, role: ReplicaRole, count:
                     ctx.view().node_name(replica.node)
                 )
             }
+            None if replica.is_canary() && is_tested => "its revision needs fewer replicas now".to_owned(),
             None => "the test of its revision is over".to_owned(),
         };
         retire(ctx, slot, RetirementCause::Outdated, Reason::new("trial_over", text), None);
     }
 }
 
-/// Records the current revision as good when one of its replicas has been ready for `min_ready`.
+/// Records the current revision as good when one of its replicas has been ready for `min_ready`, and its requests have gone well.
 pub fn record_good(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(declared) = ctx.model.apps.get(&app) else {
         return;
     };
     let number = declared.current.number;
-    let view = ctx.view();
-    let Some(status) = view.state.apps.get(&app) else {
+    let Some(status) = ctx.state.apps.get(&app) else {
         return;
     };
     let recorded = declared.last_good.as_ref().is_some_and(|good| good.number == number);
     if recorded || status.recorded_good >= number.0 {
         return;
     }
-    let witness = find_witness(&view, declared);
-    let min_ready = min_ready(&view, declared);
-    let Some(status) = ctx.state.apps.get_mut(&app) else {
-        return;
-    };
-    status.trial.witness = witness.map(|witness| witness.id);
-    let Some(witness) = witness else { return };
-    let due = witness.ready_since + min_ready;
-    if witness.heard >= due {
-        status.recorded_good = number.0;
+    let is_working = has_working_replicas(ctx, declared);
+    ctx.state.apps.entry(app).or_default().release.is_working = is_working;
+    if is_working && canary::advance(ctx, declared) {
+        ctx.state.apps.entry(app).or_default().recorded_good = number.0;
         ctx.propose(Change::RecordGood { app, revision: number });
         if declared.is_on_trial() {
             super::standby::resume_refill(ctx, app);
         }
-    } else {
-        // Without a report from that time, the replica may have crashed since.
+    }
+}
+
+/// Returns whether a replica of the newest revision has been ready for `min_ready`, or has been before its canary went to zero.
+fn has_working_replicas(ctx: &mut LeaderContext<'_>, declared: &App) -> bool {
+    let (view, app) = (ctx.view(), declared.id);
+    if declared.rollout.keeps_previous() || view.stop_reason(declared).is_some() {
+        return false;
+    }
+    let witness = find_witness(&view, declared);
+    let min_ready = min_ready(&view, declared);
+    let is_canary = declared.canary_step().is_some();
+    let is_at_zero = view.wanted(app) == 0 && !view.may_miss_replicas();
+    let status = ctx.state.apps.entry(app).or_default();
+    status.trial.witness = witness.map(|witness| witness.id);
+    let Some(witness) = witness else {
+        return is_canary && is_at_zero && !status.trial.backoff.delay.is_pending(ctx.now);
+    };
+
+    let due = witness.ready_since + min_ready;
+    // Without a report from that time, the replica may have crashed since.
+    let has_passed = witness.heard >= due;
+    if !has_passed {
         ctx.plan_at(app, due.max(ctx.now + REPORT_POLL));
     }
+    // Without a test replica, the revision has requests from its start.
+    if declared.fallback().is_some() && (has_passed || !declared.is_on_trial()) {
+        canary::begin_comparison(ctx, declared, witness.ready_since);
+    }
+    has_passed
 }
 
 /// Records the revision on trial as good if it passed after the backup from which the state was restored. Returns whether it did.
@@ -183,7 +202,7 @@ pub fn record_passed_before_restore(ctx: &mut LeaderContext<'_>, app: AppId) -> 
     };
     let (view, number) = (ctx.view(), declared.current.number);
     let is_evidence = |replica: &Replica| {
-        // Only a revision that has passed gets other replicas than the one for its trial.
+        // Only a revision that has passed gets other replicas than those for its trial.
         replica.role == ReplicaRole::Trial
             && replica.id.fence.incarnation != view.model.incarnation
             && (!replica.placement.is_for_trial() || has_replaced_all(&view, declared, replica))
@@ -245,7 +264,7 @@ fn find_witness(view: &ClusterView<'_>, declared: &App) -> Option<Witness> {
     last.or_else(|| view.replicas_of(declared.id).find_map(|(_, replica)| ready(replica)))
 }
 
-/// Keeps a first revision that serves when another one is applied before `min_ready` has passed. Must be proposed before that change.
+/// Keeps a revision that serves without a test when another one is applied before `min_ready` has passed. Must be proposed before that change.
 pub fn before_change(ctx: &mut LeaderContext<'_>, change: &Change) {
     change.specs().into_iter().for_each(|spec| before_apply(ctx, spec));
 }
@@ -253,12 +272,16 @@ pub fn before_change(ctx: &mut LeaderContext<'_>, change: &Change) {
 fn before_apply(ctx: &mut LeaderContext<'_>, spec: &AppSpec) {
     let id = ctx.model.app_names.get(&(spec.tenant.clone(), spec.name.clone()));
     let Some(declared) = id.and_then(|id| ctx.model.apps.get(id)) else { return };
-    if declared.last_good.is_some() || declared.current.spec.runs_same(spec) {
+    // The revision before this one must not start on data that this one has opened.
+    let would_return =
+        declared.has_no_trial() && !declared.is_on_trial() && !spec.release.recreates && !spec.mounts.has_one_writer();
+    let is_unrecorded = declared.last_good.is_none() || (declared.fallback().is_some() && would_return);
+    if !is_unrecorded || declared.current.spec.runs_same(spec) {
         return;
     }
     let working = ctx.view().replicas_of(declared.id).find(|(_, replica)| has_worked(replica)).map(|(slot, _)| slot);
     if let Some(slot) = working {
-        accept_first_revision(ctx, declared.id, slot);
+        accept_revision(ctx, declared, slot);
     }
 }
 
@@ -268,9 +291,13 @@ fn has_worked(replica: &Replica) -> bool {
 
 /// Records the first revision as good before `min_ready` has passed, if this replica has worked until its retirement or the next release.
 pub fn accept_first_revision(ctx: &mut LeaderContext<'_>, app: AppId, slot: ReplicaSlot) {
-    let Some(declared) = ctx.model.apps.get(&app).filter(|declared| declared.last_good.is_none()) else {
-        return;
-    };
+    if let Some(declared) = ctx.model.apps.get(&app).filter(|declared| declared.last_good.is_none()) {
+        accept_revision(ctx, declared, slot);
+    }
+}
+
+fn accept_revision(ctx: &mut LeaderContext<'_>, declared: &App, slot: ReplicaSlot) {
+    let app = declared.id;
     let worked = has_worked(ctx.state.replicas.at(slot));
     let number = declared.current.number;
     let Some(status) = ctx.state.apps.get_mut(&app) else {

@@ -31,6 +31,8 @@ struct VictimRank {
     /// Replicas in its zone that would stay, in units of `max_skew`.
     in_zone: Reverse<u32>,
     is_busy: bool,
+    /// For an app with sticky sessions, it is `own.cost`: the replica with the oldest sessions goes first, wherever it runs.
+    cost_of_sessions: Option<RetirementCost>,
     /// Replicas on its node that would stay.
     on_node: Reverse<u32>,
     own: RetirementRank,
@@ -82,6 +84,7 @@ fn first_victims(
     count: usize,
 ) -> Vec<ReplicaSlot> {
     let spread = spread_of(view, app);
+    let is_sticky = view.model.apps.get(&app).is_some_and(|declared| declared.current.spec.traffic.sticky.is_some());
     let mut per_zone: BTreeMap<SpreadDomain<'_>, u32> = BTreeMap::new();
     let mut per_node: BTreeMap<NodeId, u32> = BTreeMap::new();
     // The worst victims come first, so that each replica counts those beside it that are retired later.
@@ -91,7 +94,7 @@ fn first_victims(
         let in_zone = spread.map_or(0, |spread| {
             count_one(per_zone.entry(spread_domain(view, spread, node)).or_default()) / spread.max_skew.max(1)
         });
-        (VictimRank::new(own, in_zone, count_one(per_node.entry(node).or_default())), slot)
+        (VictimRank::new(own, in_zone, count_one(per_node.entry(node).or_default()), is_sticky), slot)
     };
     let mut ranked: Vec<(VictimRank, ReplicaSlot)> = candidates.into_iter().map(rank).collect();
     ranked.sort_unstable();
@@ -104,7 +107,7 @@ fn count_one(count: &mut u32) -> u32 {
 }
 
 impl VictimRank {
-    fn new(own: RetirementRank, in_zone: u32, on_node: u32) -> Self {
+    fn new(own: RetirementRank, in_zone: u32, on_node: u32, is_sticky: bool) -> Self {
         let takes_requests =
             !matches!(own.cost, RetirementCost::NeverReady | RetirementCost::Parked | RetirementCost::Unready);
         Self {
@@ -112,6 +115,7 @@ impl VictimRank {
             holds_mark: own.cost == RetirementCost::Marked,
             in_zone: Reverse(in_zone),
             is_busy: matches!(own.cost, RetirementCost::Busy(_)),
+            cost_of_sessions: is_sticky.then_some(own.cost),
             on_node: Reverse(on_node),
             own,
         }

@@ -120,6 +120,7 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
         drain_deadline: newest.drain_deadline,
         address: declared.address,
         allow: newest.allow.clone(),
+        sticky: newest.traffic.sticky.clone(),
         logs: newest.observability.logs,
         names: AppNames { all_ports: serving.names.all_ports, ..newest.names.clone() },
         volume_generations: volumes

@@ -96,12 +96,13 @@ pub(super) fn refresh_terms(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
     terms.hold.time = status.map_or(terms.hold.time, |status| hold_time(terms.hold, status, ctx.limits));
     let starting = status.filter(|status| status.requests.held > 0).map_or(0, |status| status.counts.starting);
     let waiting = waiting_reason(&ctx.view(), app);
+    let canary_share = declared.and_then(|declared| ctx.view().routed_canary_share(declared));
     let table = ctx.state.apps.get_mut(&app).and_then(|status| status.routes.as_mut());
     let Some(table) = table else { return false };
     let same = table.terms == terms && table.waiting == waiting && table.starting == starting && declared.is_some();
     (table.terms, table.waiting) = (terms, waiting);
     table.starting = starting;
-    !same
+    std::mem::replace(&mut table.canary_share, canary_share) != canary_share || !same
 }
 
 /// Returns how long requests are held. Unless the app sets the time, it covers twice the measured start, a stall, and the wait for room.
@@ -131,6 +132,7 @@ pub(super) fn route_update(view: &ClusterView<'_>, app: AppId, whole: bool, ids:
     let mut update = RouteUpdate { app, version: table.version, whole, ..RouteUpdate::default() };
     (update.terms, update.waiting) = (table.terms.clone(), table.waiting.clone());
     update.starting = table.starting;
+    update.canary_share = table.canary_share;
     update.removed = !view.model.apps.contains_key(&app);
     for id in ids {
         match (table.replicas.get(id), status.replicas.get(id)) {
@@ -145,8 +147,18 @@ pub(super) fn route_update(view: &ClusterView<'_>, app: AppId, whole: bool, ids:
 
 fn route_replica(view: &ClusterView<'_>, replica: &Replica, route: RouteStatus) -> RouteReplica {
     let owner = view.state.node(replica.node).map(|status| status.facts.ingress.clone()).unwrap_or_default();
-    let (id, node, RouteStatus { ready, parked, surplus, standby }) = (replica.id, replica.node, route);
-    RouteReplica { id, node, owner, ready, parked, surplus, standby, address: replica.observed.address.clone() }
+    let (id, node, RouteStatus { ready, parked, surplus, standby, is_canary }) = (replica.id, replica.node, route);
+    RouteReplica {
+        id,
+        node,
+        owner,
+        ready,
+        parked,
+        surplus,
+        standby,
+        is_canary,
+        address: replica.observed.address.clone(),
+    }
 }
 
 /// Returns why no replica takes requests, for clients that wait; empty when one does.

@@ -7,8 +7,10 @@ use serde::Serialize;
 use super::backoff::CrashBackoff;
 use super::calls::CallerNeeds;
 use super::crashes::CrashLoopEnd;
+use super::outcomes::AppOutcomes;
 use super::rebalance::AppMoves;
 use super::rejections::Rejections;
+use super::release_check::ReleaseCheck;
 use super::replica::ReplicaCounts;
 use super::replica_index::ReplicaIndex;
 use super::requests::RequestCounts;
@@ -80,6 +82,13 @@ pub struct AppStatus {
     /// The latest replica that has ended crashed without ever being ready.
     pub failed_start: Option<(RevisionNumber, ExitStatus)>,
     pub trial: TrialStatus,
+    #[serde(skip)]
+    pub release: ReleaseCheck,
+    #[serde(skip)]
+    pub outcomes: AppOutcomes,
+    /// Replicas that fail more than their siblings, or that an operator has restarted.
+    #[serde(serialize_with = "crate::pairs::serialize")]
+    pub to_replace: BTreeMap<ReplicaId, bellows_types::Reason>,
     pub standby: AppStandby,
     pub moves: AppMoves,
     /// First revisions of the serving and of the newest program, to notice when either changes.

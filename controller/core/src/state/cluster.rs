@@ -331,6 +331,8 @@ impl ClusterState {
             self.route_changes.replica_changed(status, replica.app, replica.id);
             status.replicas.remove(&replica.id);
             status.retiring.remove(&replica.id);
+            status.to_replace.remove(&replica.id);
+            status.outcomes.by_replica.remove(&replica.id);
             status.standby.replicas.remove(&replica.id);
             status.update_counts(replica.node, &replica.counts(), &ReplicaCounts::default());
             if let Some(count) = status.per_node.get_mut(&replica.node) {

@@ -33,6 +33,8 @@ pub struct Replica {
     pub start_order: Option<OrderSequence>,
     pub ownership: OwnershipStatus,
     pub role: ReplicaRole,
+    /// With the role `Trial`: its revision has passed `min_ready`, so it gets requests.
+    pub is_released: bool,
     /// The autoscaler needs it only if demand returns. It gets fewer requests, so that it becomes idle.
     pub surplus: bool,
     pub reachability: Reachability,
@@ -75,7 +77,7 @@ impl PlacementRecord {
 pub enum ReplicaRole {
     /// Runs the revision that serves, on a node that keeps its replicas.
     Current,
-    /// Tries a newer revision. Gets no requests.
+    /// Tries a newer revision. Gets requests only with `Replica::is_released`.
     Trial,
     /// Was started for a trial that it cannot finish: its revision was superseded, or its node is draining. Gets no requests.
     AbandonedTrial,
@@ -212,6 +214,7 @@ pub enum RetirementCause {
     Surplus,
     AppRemoved,
     Outdated,
+    /// Its node is drained, or it is replaced alone.
     Drained,
     Discarded,
     /// An app with a higher priority, or one below its minimum, needs its room.
@@ -241,6 +244,9 @@ pub struct ReplicaCounts {
     pub outdated_ready: u32,
     /// Replicas that try a newer revision.
     pub trial: u32,
+    /// Those of them that may get requests, and those that are also ready.
+    pub canary: u32,
+    pub canary_ready: u32,
     /// Replicas of abandoned trials that are not retiring yet.
     pub abandoned: u32,
     /// In standby or on their way there. They are in none of the counts above.
@@ -303,7 +309,7 @@ impl Replica {
         if self.is_stopping() {
             return ReplicaCounts { stopping: 1, ..counts };
         }
-        if observed.ready_after.is_some() && self.role.gets_requests() && self.is_awake() {
+        if observed.ready_after.is_some() && self.gets_requests() && self.is_awake() {
             counts.use_of(observed);
         }
         counts.marked = u32::from(observed.busy_mark);
@@ -315,11 +321,23 @@ impl Replica {
                 (counts.current, counts.current_ready) = (1, ready);
                 counts.starting = u32::from(self.is_first_start());
             }
-            (false, ReplicaRole::Trial) => counts.trial = 1,
+            (false, ReplicaRole::Trial) => {
+                counts.trial = 1;
+                counts.canary = u32::from(self.is_released);
+                counts.canary_ready = counts.canary * ready;
+            }
             (false, ReplicaRole::AbandonedTrial) => counts.abandoned = 1,
             (false, ReplicaRole::Outdated) => (counts.outdated, counts.outdated_ready) = (1, ready),
         }
         counts
+    }
+
+    pub fn is_canary(&self) -> bool {
+        self.role == ReplicaRole::Trial && self.is_released
+    }
+
+    pub fn gets_requests(&self) -> bool {
+        self.role.gets_requests() || self.is_canary()
     }
 
     /// True from the unconditional stop order on.
@@ -354,13 +372,19 @@ impl Replica {
     pub fn route_status(&self) -> Option<RouteStatus> {
         let heard = matches!(self.reachability, Reachability::Reachable | Reachability::Silent);
         let hidden = !self.ownership.counts()
-            || !self.role.gets_requests()
+            || !self.gets_requests()
             || (!self.is_awake() && self.role != ReplicaRole::Current);
         if !(heard || self.is_last_resort) || hidden || self.is_stopping() || !self.observed.ever_ready {
             return None;
         }
         let parked = self.observed.parked || self.retirement.is_some() || !self.is_awake();
-        Some(RouteStatus { ready: self.observed.ready, parked, surplus: self.surplus, standby: self.is_wakeable() })
+        Some(RouteStatus {
+            ready: self.observed.ready,
+            parked,
+            surplus: self.surplus,
+            standby: self.is_wakeable(),
+            is_canary: self.is_canary(),
+        })
     }
 }
 
@@ -387,6 +411,8 @@ impl ReplicaCounts {
         each(&mut self.outdated, before.outdated, after.outdated);
         each(&mut self.outdated_ready, before.outdated_ready, after.outdated_ready);
         each(&mut self.trial, before.trial, after.trial);
+        each(&mut self.canary, before.canary, after.canary);
+        each(&mut self.canary_ready, before.canary_ready, after.canary_ready);
         each(&mut self.abandoned, before.abandoned, after.abandoned);
         each(&mut self.standby, before.standby, after.standby);
         each(&mut self.retiring, before.retiring, after.retiring);
@@ -426,8 +452,9 @@ impl ReplicaCounts {
         self.current + self.outdated
     }
 
+    /// Replicas that take requests, of any revision.
     pub fn ready(&self) -> u32 {
-        self.current_ready + self.outdated_ready
+        self.current_ready + self.outdated_ready + self.canary_ready
     }
 
     /// Replicas that will be gone when the current plan is done.

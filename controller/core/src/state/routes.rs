@@ -8,7 +8,7 @@ use super::app::AppStatus;
 use crate::ids::{AppId, NodeId, ReplicaId, VolumeGeneration};
 use bellows_types::app::{AppNames, FallbackReplica, HoldLimits, Port, Route, Traffic};
 use bellows_types::time::Timestamp;
-use bellows_types::units::Millis;
+use bellows_types::units::{Millis, Permille};
 
 /// Changes to the apps and nodes that an ingress knows.
 #[derive(Debug, PartialEq, Eq)]
@@ -45,6 +45,8 @@ pub struct PublishedApp {
     pub logs: bellows_types::app::LogOptions,
     #[serde(default)]
     pub names: AppNames,
+    #[serde(default)]
+    pub sticky: Option<bellows_types::app::Sticky>,
     /// The newest generation of each of its volumes, by name. Replicas with an older one get no requests.
     pub volume_generations: BTreeMap<String, VolumeGeneration>,
     /// The node with these generations.
@@ -85,6 +87,9 @@ pub struct RouteUpdate {
     /// Replicas that are starting while requests are held.
     #[serde(default)]
     pub starting: u32,
+    /// Share of the requests for the replicas with `is_canary`. Absent: they get requests like all others.
+    #[serde(default)]
+    pub canary_share: Option<Permille>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,6 +106,9 @@ pub struct RouteReplica {
     /// A request that no other replica accepts wakes it. It is `parked` too.
     #[serde(default)]
     pub standby: bool,
+    /// It runs a revision that is still being tested.
+    #[serde(default)]
+    pub is_canary: bool,
     /// Reachable on its own node only.
     pub address: String,
 }
@@ -112,6 +120,7 @@ pub struct RouteStatus {
     pub parked: bool,
     pub surplus: bool,
     pub standby: bool,
+    pub is_canary: bool,
 }
 
 impl RouteStatus {
@@ -134,6 +143,7 @@ pub struct RouteTable {
     pub terms: Traffic,
     pub waiting: String,
     pub starting: u32,
+    pub canary_share: Option<Permille>,
 }
 
 /// The drain state and the link peers that the leader sends to a node.

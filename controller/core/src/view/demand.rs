@@ -54,7 +54,7 @@ impl View<'_> {
         let (cluster, declared) = (self.cluster()?, self.model().apps.get(&app)?);
         let status = self.app_status(app);
         let counts = status.map(|status| status.counts).unwrap_or_default();
-        let ready = counts.current_ready + counts.outdated_ready;
+        let ready = counts.ready();
         Some(DemandRow {
             wanted: cluster.wanted(app),
             ready,

@@ -53,12 +53,15 @@ impl View<'_> {
         let mut answers =
             Vec::from_iter(declared.current.spec.job().is_none().then(|| self.explain_count(declared, &row)));
         answers.extend(self.explain_runs(declared));
+        answers
+            .extend(self.skipped_runs(declared).map(|why| Answer::new("Why are runs skipped?", why.text, Vec::new())));
         answers.extend(declared.runs.active.iter().find_map(|run| self.explain_unplaced(*run, self.app_status(*run)?)));
         answers.extend(
             self.warning(id).map(|warning| Answer::new("What do its replicas warn of?", warning.text, Vec::new())),
         );
         if let Some(status) = status {
             answers.extend(self.explain_release(id));
+            answers.extend(self.explain_errors(id));
             answers.extend(self.oom_kill(id).map(|kill| Answer::new("Were processes killed?", kill.text, Vec::new())));
             answers.extend(self.crash_loop(id).map(|why| Answer::new("Why has it not settled?", why, Vec::new())));
             answers.extend(self.explain_standby(declared, status));
@@ -94,6 +97,9 @@ impl View<'_> {
     }
 
     fn explain_release(&self, id: AppId) -> Option<Answer> {
+        if let Some(trouble) = self.rollout_trouble(self.model().apps.get(&id)?) {
+            return Some(Answer::new("What is wrong with the newest revision?", trouble.text, Vec::new()));
+        }
         let release = self
             .release(id)
             .filter(|_| self.model().apps.get(&id).is_some_and(|app| app.is_on_trial() && !app.runs.waits))?;

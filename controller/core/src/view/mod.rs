@@ -3,6 +3,7 @@
 mod access;
 pub mod certificates;
 pub mod demand;
+mod errors;
 pub mod explain;
 mod explain_capacity;
 mod explain_node;

@@ -19,6 +19,9 @@ impl View<'_> {
         if let Some(reason) = self.run_reason(declared) {
             return Some(reason);
         }
+        if let Some(reason) = self.rollout_trouble(declared) {
+            return Some(reason);
+        }
         if declared.is_on_trial() {
             return Some(self.trial(declared, status));
         }
@@ -108,6 +111,9 @@ impl View<'_> {
     fn trial(&self, declared: &App, status: &AppStatus) -> Reason {
         let (number, good) = (declared.current.number, declared.serving().number);
         let text = self.failure(status, ReplicaRole::Trial);
+        if let Some(progress) = self.canary_progress(declared).filter(|_| text.is_none()) {
+            return progress;
+        }
         let code = if text.is_some() { "trial_failing" } else { "on_trial" };
         let state = text.unwrap_or_else(|| self.trial_progress(declared, status));
         Reason::new(code, format!("revision {number} is being tested: {state}; revision {good} serves until it works"))

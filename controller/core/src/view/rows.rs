@@ -50,7 +50,9 @@ pub struct AppRow {
     pub release: Option<Reason>,
     /// Why it is stopped for a transfer, or what is wrong with one of its volumes.
     pub volume: Option<Reason>,
-    /// A problem of a replica that runs.
+    /// Many of its requests fail, or a replica was ejected.
+    pub errors: Option<Reason>,
+    /// A problem of a replica that runs, or a schedule whose runs are skipped.
     pub warning: Option<Reason>,
     /// Why a route has no certificate, or why its renewal fails.
     pub certificate: Option<Reason>,
@@ -145,7 +147,7 @@ impl<'a> View<'a> {
         let spec = &declared.current.spec;
         let status = self.app_status(id);
         let counts = status.map(|status| status.counts).unwrap_or_default();
-        let ready = counts.current_ready + counts.outdated_ready;
+        let ready = counts.ready();
         let now = self.now();
         let backing_off =
             status.map_or(0, |status| status.backoff.delay.retry_at.iter().filter(|at| **at > now).count());
@@ -175,9 +177,11 @@ impl<'a> View<'a> {
                 .or_else(|| self.release(id))
                 .or_else(|| self.oom_kill(id)),
             volume: self.volume_reason(declared),
-            warning: self.warning(id),
+            errors: self.errors(id),
+            warning: self.warning(id).or_else(|| self.skipped_runs(declared)),
             certificate: self.certificate_reason(declared),
             unstable: self.cluster().is_some_and(|cluster| cluster.needs_trial(declared))
+                || self.rollout_trouble(declared).is_some()
                 || self.crash_loop(id).is_some()
                 || self.awaits_run(declared)
                 || is_standby_failing,

@@ -147,6 +147,14 @@ impl<'a> View<'a> {
         Some(Reason::new(code, text.unwrap_or_else(|| "its run is about to start".to_owned())))
     }
 
+    /// Reports a schedule whose latest time has got no run.
+    pub(super) fn skipped_runs(&self, declared: &'a App) -> Option<Reason> {
+        let (at, cause) = declared.runs.skipped.as_ref().filter(|_| declared.overlap().is_some())?;
+        let name = with_tenant_flag(&declared.current.spec.tenant, &declared.current.spec.name);
+        let text = format!("its runs are being skipped since {}: {cause}; see `bellows job ls {name}`", at.utc());
+        Some(Reason::new("runs_skipped", text))
+    }
+
     /// A job with a schedule is settled without a run.
     pub(super) fn awaits_run(&self, declared: &App) -> bool {
         let runs_once = declared.current.spec.job().is_some_and(|job| job.schedule.is_none());

@@ -56,6 +56,9 @@ impl View<'_> {
         if let Some(unsettled) = self.unsettled_run(declared) {
             return unsettled;
         }
+        if let Some(unsettled) = self.unsettled_rollout(declared) {
+            return unsettled;
+        }
         if let Some(why) = self.unsettled_volume(declared) {
             return Settled::NotYet(why);
         }

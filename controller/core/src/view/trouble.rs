@@ -24,6 +24,7 @@ pub enum TroubleKind {
     Metric,
     NoCapacity,
     OutOfMemory,
+    SkippedRuns,
     StuckRelease,
     Volume,
     WaitingRun,
@@ -41,6 +42,7 @@ impl TroubleKind {
             Self::Metric => "metric",
             Self::NoCapacity => "no_capacity",
             Self::OutOfMemory => "out_of_memory",
+            Self::SkippedRuns => "skipped_runs",
             Self::StuckRelease => "stuck_release",
             Self::Volume => "volume",
             Self::WaitingRun => "waiting_run",
@@ -79,6 +81,7 @@ impl View<'_> {
             .filter(|reason| reason.code == "volume");
         let certificate = self.model().apps.get(&app).and_then(|app| self.certificate_reason(app));
         let unplaced = [&app].into_iter().chain(&status.runs).find_map(|app| self.app_status(*app)?.unplaced.as_ref());
+        let skipped = self.model().apps.get(&app).and_then(|app| self.skipped_runs(app));
         let all = [
             (TroubleKind::Volume, volume.map(|reason| reason.text)),
             (TroubleKind::StuckRelease, self.stuck_release(app, release.as_ref())),
@@ -91,6 +94,7 @@ impl View<'_> {
             (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.failures().unhealthy.clone())),
             (TroubleKind::NoCapacity, unplaced.map(|unplaced| unplaced.text.clone())),
             (TroubleKind::WaitingRun, self.waiting_run(app).map(|reason| reason.text)),
+            (TroubleKind::SkippedRuns, skipped.map(|reason| reason.text)),
             (TroubleKind::AtQuota, self.at_quota(app).map(|reason| reason.text)),
             (TroubleKind::AtMax, self.stuck_at_max(app).map(|reason| reason.text)),
             (TroubleKind::Metric, self.metric_trouble(app).map(|reason| reason.text)),
@@ -105,7 +109,7 @@ impl View<'_> {
             || self.replicas_with(status, ReplicaRole::Trial).any(|one| may_be_starting(status, &one.observed));
         let of_trial = release.and_then(|Reason { code, text }| match (&**code, &status.trial.failure) {
             ("trial_failing", None) if is_starting() => None,
-            ("trial_failing", _) => Some(text.clone()),
+            ("trial_failing" | "rollout_stopped" | "rollout_errors", _) => Some(text.clone()),
             // The next trial replica looks healthy until it fails too.
             ("on_trial", Some(failure)) => Some(format!("{text}. Its previous replica failed: {failure}")),
             _ => None,

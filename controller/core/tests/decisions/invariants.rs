@@ -72,7 +72,7 @@ fn a_replica_in_a_wrong_list_is_found() {
         (3, |app, id| app.retiring.extend([id])),
         (4, |app, id| app.standby.replicas.extend([id])),
         (16, |app, id| {
-            let route = RouteStatus { ready: true, parked: false, surplus: false, standby: false };
+            let route = RouteStatus { ready: true, parked: false, surplus: false, standby: false, is_canary: false };
             app.routes.get_or_insert_default().replicas.insert(id, route);
         }),
     ];

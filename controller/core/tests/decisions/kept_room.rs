@@ -1,6 +1,7 @@
 //! Room that is kept for an app counts for agents, rebalancing and moves of volumes as it does for placement.
 
 mod larger_revisions;
+mod revisions_that_never_ran;
 
 use bellows_core::Config;
 use bellows_core::ids::NodeId;

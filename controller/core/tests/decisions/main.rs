@@ -10,6 +10,7 @@ mod certificates;
 mod convergence;
 mod defaults;
 mod demand;
+mod errors;
 mod fallback;
 mod first_replica;
 mod full_releases;

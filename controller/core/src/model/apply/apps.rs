@@ -10,6 +10,7 @@ use crate::limits::MAX_REPLICAS;
 use crate::model::checks::{check_fields, check_generation};
 use crate::model::command::{AppDeclaration, Decision, Outcome, Refusal};
 use crate::model::release::next_wanted;
+use crate::model::rollout::RolloutPhase;
 use crate::model::runs::AppRuns;
 use crate::model::{App, CountRecord, Revision};
 use bellows_types::app::{AppSpec, Autoscaling, Scale};
@@ -99,6 +100,7 @@ impl Application<'_> {
             skipped_revision,
             scale_override: None,
             pushed: BTreeMap::new(),
+            rollout: RolloutPhase::Testing,
         };
         self.model.replace_routes(id, None, Some(&spec));
         self.model.apps.insert(id, app);
@@ -155,6 +157,11 @@ impl Application<'_> {
         let spec = next.spec.clone();
         let app = self.app_mut(id);
         app.prepare_runs_for(&next);
+        // `stop_on_errors: false` also resumes a rollout that was stopped.
+        let is_resumed = spec.release.ignores_errors && !app.current.spec.release.ignores_errors;
+        if !app.current.spec.runs_same(&spec) || (is_resumed && app.rollout.keeps_previous()) {
+            app.rollout = RolloutPhase::Testing;
+        }
         if next.proven {
             app.last_good = Some(next.clone());
         }
@@ -237,11 +244,33 @@ impl Application<'_> {
 
     /// Ignored if another program was declared meanwhile.
     pub(super) fn record_good(&mut self, id: AppId, revision: RevisionNumber) {
-        if let Some(app) = self.model.apps.get_mut(&id).filter(|app| app.current.runs_like(revision)) {
+        let is_tested = |app: &&mut App| app.current.runs_like(revision) && !app.rollout.keeps_previous();
+        if let Some(app) = self.model.apps.get_mut(&id).filter(is_tested) {
+            app.rollout = RolloutPhase::Testing;
             app.current.proven = true;
             app.runs.waits = false;
             app.last_good = Some(app.current.clone());
         }
+    }
+
+    pub(super) fn set_rollout(&mut self, id: AppId, revision: RevisionNumber, phase: &RolloutPhase) {
+        let Some(app) = self.model.apps.get_mut(&id) else { return };
+        if !app.current.runs_like(revision) || app.fallback().is_none() || !app.rollout.leads_to(phase) {
+            return;
+        }
+        app.rollout = phase.clone();
+        let RolloutPhase::Canary { step, .. } = *phase else { return };
+        let (number, steps) = (app.current.number, app.canary_steps());
+        let text = match steps.get(step as usize) {
+            Some(one) => format!(
+                "revision {number} gets {} of the requests (step {} of {})",
+                one.share.percent(),
+                step + 1,
+                steps.len()
+            ),
+            None => format!("revision {number} has passed its canary steps"),
+        };
+        self.audit(EventKind::Rollout, Some(id), None, "canary_step", text);
     }
 
     pub(super) fn roll_back(&mut self, id: AppId, revision: RevisionNumber) -> Result<(), Refusal> {

@@ -134,6 +134,7 @@ impl Application<'_> {
                 forget_oldest(&mut self.model.ended, MAX_RECORDED_TERMINATIONS);
             }
             Change::RecordGood { app, revision } => self.record_good(*app, *revision),
+            Change::SetRollout { app, revision, phase } => self.set_rollout(*app, *revision, phase),
             Change::RollBack { app, revision } => self.roll_back(*app, *revision)?,
             Change::RegisterImage { name, digest, size, source } => self.register_image(name, digest, *size, source),
             Change::SetRegistry { host, settings } => self.set_registry(host, settings),

@@ -54,7 +54,10 @@ impl Application<'_> {
         }
         let runs = &mut self.app_mut(app).runs;
         runs.active.insert(id);
-        runs.scheduled_until = start.scheduled.unwrap_or(runs.scheduled_until);
+        if let Some(scheduled) = start.scheduled {
+            runs.scheduled_until = scheduled;
+            runs.skipped = None;
+        }
         if start.trigger != RunTrigger::Command {
             runs.started_for = start.revision;
         }
@@ -90,6 +93,7 @@ impl Application<'_> {
             current: self.revision(&start.declaration.spec, start.declaration.digest, start.revision),
             previous: None,
             last_good: None,
+            rollout: Default::default(),
             wanted: 1,
             counted: self.count_record(Reason::new("declared", "a run has one replica")),
             address: 0,
@@ -108,6 +112,8 @@ impl Application<'_> {
         let runs = &mut self.app_mut(app).runs;
         if runs.scheduled_until < scheduled {
             runs.scheduled_until = scheduled;
+            let since = runs.skipped.take().map_or(scheduled, |(since, _)| since);
+            runs.skipped = Some((since, cause.to_owned()));
             self.report_run(app, "run_skipped", format!("the run of {} is skipped: {cause}", scheduled.utc()));
         }
     }
@@ -148,6 +154,7 @@ impl Application<'_> {
         runs.before_release.take_if(|active| *active == id);
         if run.is_declared() && run.outcome() == Some(RunOutcome::Succeeded) {
             runs.succeeded_for = runs.succeeded_for.max(run.revision);
+            runs.succeeded_at = Some(run.changed_at);
             if runs.has_succeeded() {
                 runs.waits = false;
             }

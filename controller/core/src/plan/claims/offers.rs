@@ -106,7 +106,7 @@ impl OfferCache {
             // does a wake without capacity for one that starts.
             let beside = match (is_ready, counts.overloaded > 0) {
                 _ if counts.current_ready > 0 => status.counts.current_ready,
-                (true, _) => status.counts.ready(),
+                (true, _) => counts.outdated_ready,
                 (false, true) => (status.counts.ready() + status.counts.overloaded).min(status.counts.staying()),
                 (false, false) if !replica.is_awake() => status.counts.staying(),
                 (false, false) => status.counts.staying().saturating_sub(waiting_wakes(view, status)),

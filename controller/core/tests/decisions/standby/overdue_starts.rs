@@ -90,3 +90,15 @@ fn standby_is_filled_only_after_the_requests_that_waited_for_a_start() {
     cluster.run(Millis(2_000));
     assert_eq!(cluster.running(web).len(), 2);
 }
+
+#[test]
+fn it_gives_way_to_requests_when_it_has_the_only_place() {
+    let (mut cluster, web) = cluster_with_broken_standby(20, 1, Millis(60_000));
+    cluster.request(apply(spec("web", |bounds| (bounds.max, bounds.standby.replicas) = (1, 1))));
+    let broken = cluster.running(web);
+    cluster.run(Millis(10_000));
+    assert_eq!(cluster.running(web), broken);
+    cluster.hold(NODE, web, 1, 1);
+    cluster.run(Millis(4_000));
+    assert_eq!((counts(&cluster, web).0, cluster.running(web).len()), (1, 1), "{}", explanation(&cluster, web));
+}

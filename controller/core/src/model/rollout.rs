@@ -1,0 +1,63 @@
+//! What the log records about a revision that is not known to work yet.
+
+use bellows_types::Timestamp;
+use bellows_types::app::{AppSpec, CanaryStep};
+use serde::{Deserialize, Serialize};
+
+use super::App;
+
+/// Applies to the newest revision. It returns to `Testing` when that is recorded as good, or another program is declared.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutPhase {
+    #[default]
+    Testing,
+    /// It gets the share of this step, which counts from 0. A number beyond the last step ends the canary.
+    Canary { step: u32, since: Timestamp },
+    /// It gets no replicas, for this reason. The last good revision serves.
+    Stopped(String),
+    /// It has never run, and cannot start now. The last good revision serves, although the two may not run at the same time.
+    Deferred,
+}
+
+impl RolloutPhase {
+    pub fn keeps_previous(&self) -> bool {
+        matches!(self, Self::Stopped(_) | Self::Deferred)
+    }
+
+    /// Returns whether `next` may follow. The leader and `bellows promote` can propose a phase at the same time.
+    pub fn leads_to(&self, next: &Self) -> bool {
+        match (self, next) {
+            (Self::Stopped(_), _) => false,
+            (Self::Canary { step, .. }, Self::Canary { step: next, .. }) => step < next,
+            (Self::Canary { .. }, _) => matches!(next, Self::Stopped(_)),
+            (Self::Testing | Self::Deferred, _) => self != next,
+        }
+    }
+}
+
+impl App {
+    /// Returns the steps of the revision that is being tested. `bellows restart` alone changes nothing that a canary could test.
+    pub fn canary_steps(&self) -> &[CanaryStep] {
+        let spec = &self.current.spec;
+        if spec.release.canary.is_empty() || !self.is_on_trial() || self.has_no_trial() {
+            return &[];
+        }
+        let good = &self.serving().spec;
+        let is_restart =
+            spec.restarts != good.restarts && good.runs_same(&AppSpec { restarts: good.restarts, ..*spec.clone() });
+        if is_restart { &[] } else { &spec.release.canary }
+    }
+
+    /// Returns the step whose share is in force.
+    pub fn canary_step(&self) -> Option<CanaryStep> {
+        let RolloutPhase::Canary { step, .. } = self.rollout else { return None };
+        let steps = self.canary_steps();
+        steps.get(step as usize).or(steps.last()).copied()
+    }
+
+    /// Returns whether the current step lasts until `bellows promote`.
+    pub fn awaits_promotion(&self) -> bool {
+        let RolloutPhase::Canary { step, .. } = self.rollout else { return false };
+        self.canary_steps().get(step as usize).is_some_and(|step| step.duration.is_none())
+    }
+}

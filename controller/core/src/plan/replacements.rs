@@ -1,0 +1,52 @@
+//! Replaces single replicas: one that stays ejected, or one that an operator restarts.
+//!
+//! The replica becomes outdated, so its replacement starts first, as in a drain. A new leader does not know of it. The ingresses then report
+//! an ejected replica again.
+
+use bellows_types::{Reason, ReplicaId};
+
+use crate::context::{ClusterView, EventSubject, LeaderContext};
+use crate::effect::EventKind;
+use crate::model::command::Refusal;
+use crate::plan::failures;
+use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot};
+
+/// Replaces one replica of an app at a time, because the replacements may fail for the same cause.
+pub fn replace_failing(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    let Replica { app, node, role, .. } = *ctx.state.replicas.at(slot);
+    if role != ReplicaRole::Current || ctx.state.apps.get(&app).is_none_or(|status| !status.to_replace.is_empty()) {
+        return;
+    }
+    failures::note_errors(ctx, app, node);
+    replace(ctx, slot, Reason::new("errors", "it was ejected for its errors, and has not recovered"));
+}
+
+pub fn check_restart(view: &ClusterView<'_>, id: ReplicaId) -> Result<(), Refusal> {
+    let unknown = || Refusal::NotFound(format!("no replica {id} is running; `bellows replicas` lists them"));
+    let replica = view.state.replicas.get(id).ok_or_else(unknown)?;
+    let is_of_service = replica.ownership == OwnershipStatus::Declared
+        && view.model.apps.get(&replica.app).is_some_and(|declared| declared.run.is_none());
+    if !is_of_service {
+        return Err(Refusal::Conflict(format!(
+            "replica {id} belongs to no declared service, so nothing would replace it; see `bellows explain {id}`"
+        )));
+    }
+    Ok(())
+}
+
+pub fn restart(ctx: &mut LeaderContext<'_>, id: ReplicaId, by: &str) {
+    if let Some(slot) = ctx.state.replicas.find(id) {
+        replace(ctx, slot, Reason::new("restarted", format!("{by} ran `bellows restart {id}`")));
+    }
+}
+
+fn replace(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, reason: Reason) {
+    let replica = ctx.state.replicas.at(slot);
+    let (id, app, node, origin) = (replica.id, replica.app, replica.node, replica.origin());
+    let event = Reason { text: format!("it is being replaced: {}", reason.text), ..reason.clone() };
+    if ctx.state.apps.entry(app).or_default().to_replace.insert(id, reason).is_none() {
+        ctx.emit(EventKind::Rollout, EventSubject::replica(app, id, node), event);
+    }
+    let (_, role) = ctx.view().classify(&origin);
+    ctx.state.change(slot, |replica| replica.role = role);
+}

@@ -1,0 +1,160 @@
+//! What the leader does with the results of requests. The simulator's tests cover the rates, with real balancers.
+
+use bellows_core::Config;
+use bellows_core::ids::{NodeId, ReplicaId, RevisionNumber};
+use bellows_core::input::{AppTraffic, Input, Request, TrafficReport};
+use bellows_core::model::command::Outcome;
+use bellows_core::model::rollout::RolloutPhase;
+use bellows_core::view::settled::Settled;
+use bellows_types::app::CanaryStep;
+use bellows_types::outcomes::{OutcomeCounts, ReplicaOutcomes};
+use bellows_types::{AppSpec, Millis, Permille};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, digest, resources};
+
+const NODE: NodeId = NodeId(1);
+
+fn web(image: &str) -> AppSpec {
+    AppSpec { image: image.to_owned(), ..app("web", 4) }
+}
+
+fn with_steps(mut spec: AppSpec, steps: &[(u32, Option<u64>)]) -> AppSpec {
+    let step = |(share, ms): &(u32, Option<u64>)| CanaryStep { share: Permille(*share), duration: ms.map(Millis) };
+    spec.release.canary = steps.iter().map(step).collect();
+    spec
+}
+
+/// Returns a cluster in which `next` has just been applied, under requests.
+fn release(next: AppSpec) -> TestCluster {
+    let mut cluster = TestCluster::new(Config::default());
+    cluster.join("n1", resources(8_000, 8_192), Default::default());
+    cluster.accept(apply(AppSpec { image: "old".to_owned(), ..next.clone() }));
+    cluster.run(Millis(1_000));
+    cluster.hold(NODE, cluster.app("web"), 0, 0);
+    serve(&mut cluster, 8, "none");
+    cluster.accept(apply(next));
+    cluster
+}
+
+fn running(cluster: &TestCluster, image: &str) -> Vec<ReplicaId> {
+    let replicas = cluster.agents[&NODE].replicas.values();
+    replicas.filter(|one| one.is_running() && one.report.digest == digest(image)).map(|one| one.report.id).collect()
+}
+
+/// Sends ten requests a second to each routed replica. Those with the `failing` image fail them all.
+fn serve(cluster: &mut TestCluster, seconds: u64, failing: &str) {
+    for _ in 0..seconds {
+        let (app, broken) = (cluster.app("web"), running(cluster, failing));
+        let replicas = cluster.core.state().into_iter().flat_map(|state| state.replicas.iter());
+        let routed = replicas.filter(|one| one.route_status().is_some_and(|route| route.takes_requests()));
+        let outcomes = routed.map(|one| {
+            let failed = if broken.contains(&one.id) { 10 } else { 0 };
+            ReplicaOutcomes {
+                replica: one.id,
+                counts: OutcomeCounts { requests: 10, failed, total_ms: 50 },
+                compared_failures: failed,
+                compared_successes: 10 - failed,
+                ..ReplicaOutcomes::default()
+            }
+        });
+        let apps = vec![AppTraffic { app, outcomes: outcomes.collect(), ..AppTraffic::default() }];
+        if let Some(session) = cluster.agents[&NODE].session {
+            cluster.step(Input::Traffic { node: NODE, session, report: TrafficReport { apps, replicas: Vec::new() } });
+        }
+        cluster.run(Millis(1_000));
+    }
+}
+
+fn settled(cluster: &TestCluster) -> Settled {
+    cluster.core.view().settled(cluster.app("web"), cluster.generation("web"))
+}
+
+fn counts(cluster: &TestCluster) -> [usize; 2] {
+    ["old", "new"].map(|image| running(cluster, image).len())
+}
+
+fn promote(cluster: &mut TestCluster, key: &str) -> Option<Outcome> {
+    cluster.request_with_key(
+        key,
+        Request::Promote { tenant: "default".to_owned(), name: "web".to_owned(), is_full: false },
+    )
+}
+
+#[test]
+fn a_stopped_rollout_names_both_rates_and_goes_on_when_its_errors_are_accepted() {
+    let mut cluster = release(web("new"));
+    serve(&mut cluster, 20, "new");
+    let Settled::Failed(why) = settled(&cluster) else { panic!("it is {:?}", settled(&cluster)) };
+    assert!(why.contains("revision 2 failed 100 %") && why.contains("revision 1 failed 0 %"), "{why}");
+    assert_eq!(counts(&cluster), [4, 0]);
+    assert!(matches!(promote(&mut cluster, ""), Some(Outcome::Refused(_))));
+
+    let mut accepted = web("new");
+    accepted.release.ignores_errors = true;
+    cluster.accept(apply(accepted));
+    serve(&mut cluster, 20, "new");
+    assert_eq!((counts(&cluster), settled(&cluster)), ([0, 4], Settled::Yes));
+    let errors = cluster.core.view().app(cluster.app("web")).and_then(|row| row.errors).expect("they are named");
+    assert!(errors.text.contains("% of its requests fail"), "{errors}");
+}
+
+#[test]
+fn rollback_after_applies_to_a_stopped_rollout_but_not_to_a_long_canary() {
+    for (failing, is_rolled_back) in [("new", true), ("none", false)] {
+        let spec = AppSpec { rollback_after: Some(Millis(10_000)), ..web("new") };
+        let mut cluster = release(with_steps(spec, &[(250, None)]));
+        serve(&mut cluster, 40, failing);
+        assert_eq!(cluster.core.view().rolled_back(cluster.app("web"), RevisionNumber(2)).is_some(), is_rolled_back);
+    }
+}
+
+#[test]
+fn the_errors_of_a_recreated_app_only_fail_the_wait() {
+    let mut spec = AppSpec { rollback_after: Some(Millis(10_000)), ..web("new") };
+    spec.release.recreates = true;
+    let mut cluster = release(spec);
+    serve(&mut cluster, 40, "new");
+    assert!(matches!(settled(&cluster), Settled::Failed(why) if why.contains("it keeps serving")));
+    assert_eq!(counts(&cluster), [0, 4]);
+    serve(&mut cluster, 5, "none");
+    assert_eq!(settled(&cluster), Settled::Yes);
+}
+
+#[test]
+fn each_step_has_its_replicas_and_keeps_its_end_under_a_new_leader() {
+    let mut cluster = release(with_steps(web("new"), &[(50, Some(30_000)), (500, None), (1_000, None)]));
+    serve(&mut cluster, 20, "none");
+    assert_eq!(counts(&cluster), [4, 1]);
+    cluster.elect_leader();
+    serve(&mut cluster, 20, "none");
+    assert_eq!(counts(&cluster), [2, 2]);
+    assert!(cluster.core.view().awaits_promotion(cluster.app("web")));
+
+    for _ in 0..2 {
+        assert_eq!(promote(&mut cluster, "repeated"), Some(Outcome::Done));
+    }
+    serve(&mut cluster, 10, "none");
+    assert_eq!(counts(&cluster), [1, 4]);
+    assert!(matches!(cluster.core.model().apps[&cluster.app("web")].rollout, RolloutPhase::Canary { step: 2, .. }));
+    promote(&mut cluster, "last");
+    serve(&mut cluster, 5, "none");
+    assert_eq!((counts(&cluster), settled(&cluster)), ([0, 4], Settled::Yes));
+
+    cluster.accept(Request::Revise { tenant: "default".to_owned(), name: "web".to_owned(), roll_back_to: None });
+    serve(&mut cluster, 20, "none");
+    assert_eq!(settled(&cluster), Settled::Yes, "a restart has no steps");
+}
+
+#[test]
+fn a_restarted_replica_is_replaced_alone_and_ends_after_its_successor_is_ready() {
+    let mut cluster = release(web("old"));
+    let before = running(&cluster, "old");
+    cluster.agents.entry(NODE).or_default().start_takes = Millis(3_000);
+    assert_eq!(cluster.request(Request::RestartReplica { id: before[1] }), Some(Outcome::Done));
+    cluster.run(Millis(2_000));
+    assert_eq!(counts(&cluster), [5, 0]);
+    cluster.run(Millis(5_000));
+    let after = running(&cluster, "old");
+    assert_eq!((&after[..3], after.len()), (&[before[0], before[2], before[3]][..], 4));
+}
