@@ -162,6 +162,19 @@ impl Operator for OperatorService {
         freeze::set_frozen(&self.0, &by, message).await.map(Response::new)
     }
 
+    async fn promote(&self, request: Request<proto::PromoteRequest>) -> GrpcAnswer<proto::AppChanged> {
+        let (by, message) = ApiCall::split(request)?;
+        self.0.promote(&by, message).await.map(Response::new)
+    }
+
+    async fn restart_replica(
+        &self,
+        request: Request<proto::RestartReplicaRequest>,
+    ) -> GrpcAnswer<proto::RestartReplicaResponse> {
+        let (by, message) = ApiCall::split(request)?;
+        self.0.restart_replica(&by, convert_required("replica", message.replica)?).await.map(Response::new)
+    }
+
     async fn kill_replica(
         &self,
         request: Request<proto::KillReplicaRequest>,

@@ -183,6 +183,7 @@ fn of_trouble(kind: TroubleKind, cause: String, name: &str) -> (String, String) 
         TroubleKind::Volume
         | TroubleKind::OutOfMemory
         | TroubleKind::FailedRun
+        | TroubleKind::SkippedRuns
         | TroubleKind::AtQuota
         | TroubleKind::WaitingRun => {
             return cause_and_remedy(&cause);
@@ -195,6 +196,7 @@ fn of_trouble(kind: TroubleKind, cause: String, name: &str) -> (String, String) 
         TroubleKind::Certificate => {
             "check that port 80 of the host name leads to the nodes, and `bellows settings ls`".to_owned()
         }
+        TroubleKind::StuckRelease if cause.contains("`bellows logs") => return cause_and_remedy(&cause),
         TroubleKind::StuckRelease => {
             format!("read `bellows logs {name}`; apply a corrected version, or run `bellows rollback {name}`")
         }

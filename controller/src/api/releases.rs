@@ -10,11 +10,11 @@ use bellows_core::model::command::Outcome;
 use bellows_core::model::grant::AccessTarget;
 use bellows_proto::operator::{
     AppChanged, AppRevision, AppToApply, ApplyAppsRequest, ApplyAppsResponse, ApplyRequest, ListRevisionsResponse,
-    PrunedApp, ReviseRequest,
+    PromoteRequest, PrunedApp, RestartReplicaResponse, ReviseRequest,
 };
 use bellows_types::app::{AppSpec, check_size};
 use bellows_types::wire::{convert_required, required};
-use bellows_types::{AppId, Generation, capability};
+use bellows_types::{AppId, Generation, ReplicaId, capability};
 use tonic::Status;
 
 use super::Services;
@@ -82,6 +82,26 @@ impl Services {
         // The request was repeated, so admission has only looked up the first reply.
         let app = self.find_app((tenant, name)).await?;
         Ok(AppChanged { changed: true, ..state_of(&app) })
+    }
+
+    pub(super) async fn promote(&self, by: &ApiCall, message: PromoteRequest) -> Result<AppChanged, Status> {
+        let (tenant, name) = by.app(message.tenant, message.app)?;
+        let request = Request::Promote { tenant: tenant.clone(), name: name.clone(), is_full: message.full };
+        self.request(by, &message.idempotency_key, request).await?;
+        Ok(AppChanged { changed: true, ..state_of(&self.find_app((tenant, name)).await?) })
+    }
+
+    pub(super) async fn restart_replica(&self, by: &ApiCall, id: ReplicaId) -> Result<RestartReplicaResponse, Status> {
+        by.notes.object(None, format!("replica {id}"));
+        self.request(by, "", Request::RestartReplica { id }).await?;
+        let read = move |core: &bellows_core::Core| {
+            let app = core.model().apps.get(&core.view().locate(id)?.0)?;
+            let (tenant, name) = (app.current.spec.tenant.clone(), app.current.spec.name.clone());
+            Some(RestartReplicaResponse { tenant, app: name, state: Some(state_of(app)) })
+        };
+        let changed =
+            || Status::unavailable(format!("the leader has changed, or the app of replica {id} was removed; retry"));
+        self.driver.read(read).await?.ok_or_else(changed)
     }
 
     async fn release(&self, by: &ApiCall, key: &str, request: Request) -> Result<ApplyAppsResponse, Status> {

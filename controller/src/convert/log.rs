@@ -30,6 +30,7 @@ use super::mounts::{file_from_log, file_to_log, volume_from_log, volume_to_log, 
 use super::node_ports::{recorded_ports_from_log, recorded_ports_to_log};
 use super::operations::{start_from_log, start_to_log, step_from_log, step_to_log};
 use super::rejection::{refusal_from_log, refusal_to_log};
+use super::rollouts::{phase_from_log, phase_to_log};
 use super::runs::{run_change_from_log, run_change_to_log};
 
 pub(crate) fn command_to_log(command: &Command) -> wire::Command {
@@ -60,6 +61,9 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         }
         Change::RemoveApp { tenant, name, expected } => Wire::RemoveApp(removal_to_log(tenant, name, *expected)),
         Change::RecordWanted { wanted } => Wire::RecordWanted(wanted_to_log(wanted)),
+        Change::SetRollout { app, revision, phase } => {
+            Wire::SetRollout(wire::SetRollout { app: app.0, revision: revision.0, phase: phase_to_log(phase) })
+        }
         Change::RecordGood { app, revision } => Wire::RecordGood(wire::RecordGood { app: app.0, revision: revision.0 }),
         Change::RollBack { app, revision } => Wire::RollBack(wire::RollBack { app: app.0, revision: revision.0 }),
         Change::JoinNode { name, machine, labels } => {
@@ -164,6 +168,9 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::RecordWanted(record) => Change::RecordWanted { wanted: wanted_from_log(record) },
         Wire::RecordEnded(record) => {
             Change::RecordEnded { ended: convert_each("ended", record.ended, terminated_from_log)? }
+        }
+        Wire::SetRollout(wire::SetRollout { app, revision, phase }) => {
+            Change::SetRollout { app: AppId(app), revision: RevisionNumber(revision), phase: phase_from_log(phase) }
         }
         Wire::RecordGood(good) => Change::RecordGood { app: AppId(good.app), revision: RevisionNumber(good.revision) },
         Wire::RollBack(back) => Change::RollBack { app: AppId(back.app), revision: RevisionNumber(back.revision) },

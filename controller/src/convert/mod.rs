@@ -16,6 +16,7 @@ mod pools;
 mod rejection;
 #[cfg(test)]
 mod released;
+mod rollouts;
 #[cfg(test)]
 mod round_trip;
 mod routes;

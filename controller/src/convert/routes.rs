@@ -39,6 +39,7 @@ fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
         address: entrance.address,
         allow: entrance.allow.clone(),
         logs: entrance.logs.to_wire(),
+        sticky: entrance.sticky.as_ref().map(Into::into),
         project: entrance.names.project.clone().unwrap_or_default(),
         aliases: entrance.names.aliases.clone(),
         all_ports: entrance.names.all_ports,
@@ -90,6 +91,7 @@ fn update_to_wire(update: &RouteUpdate) -> proto::AppRoutes {
         removed: update.removed,
         waiting: update.waiting.clone(),
         starting: update.starting,
+        canary_permille: update.canary_share.map(|share| share.0),
     }
 }
 
@@ -102,6 +104,7 @@ fn replica_to_wire(replica: &RouteReplica) -> proto::RouteReplica {
         parked: replica.parked,
         surplus: replica.surplus,
         standby: replica.standby,
+        canary: replica.is_canary,
         address: replica.address.clone(),
     }
 }
@@ -119,13 +122,14 @@ pub(crate) fn traffic_report_from_wire(message: proto::Traffic) -> Result<Traffi
     check_count("replicas", message.replicas.len(), MAX_REPLICAS)?;
     let in_flight = |replica: proto::ReplicaTraffic| Ok((convert_required("id", replica.id)?, replica.in_flight));
     Ok(TrafficReport {
-        apps: message.apps.into_iter().map(app_traffic_from_wire).collect(),
+        apps: convert_each("apps", message.apps, app_traffic_from_wire)?,
         replicas: convert_each("replicas", message.replicas, in_flight)?,
     })
 }
 
-fn app_traffic_from_wire(app: proto::AppTraffic) -> AppTraffic {
-    AppTraffic {
+fn app_traffic_from_wire(app: proto::AppTraffic) -> Result<AppTraffic> {
+    Ok(AppTraffic {
+        outcomes: convert_each("outcomes", app.outcomes, TryInto::try_into)?,
         callers: app.callers.into_iter().map(AppId).collect(),
         forwarded: app.forwarded,
         app: AppId(app.app),
@@ -135,5 +139,5 @@ fn app_traffic_from_wire(app: proto::AppTraffic) -> AppTraffic {
         refused: app.refused,
         metered: app.metered.map(Into::into),
         last_refusal: app.last_refused.map(|last| (truncated(last.why), Millis(last.ago_ms))),
-    }
+    })
 }

@@ -62,6 +62,9 @@ pub(super) fn runs_to_log(runs: &AppRuns) -> Option<wire::AppRuns> {
         succeeded_for: runs.succeeded_for.0,
         scheduled_until_unix_ms: runs.scheduled_until.0,
         waits: runs.waits,
+        skipped_since_unix_ms: runs.skipped.as_ref().map(|(since, _)| since.0),
+        skip_cause: runs.skipped.as_ref().map(|(_, cause)| cause.clone()).unwrap_or_default(),
+        succeeded_unix_ms: runs.succeeded_at.map(|at| at.0),
     })
 }
 
@@ -73,6 +76,8 @@ pub(super) fn runs_from_log(runs: wire::AppRuns) -> Result<AppRuns> {
         count_since: RevisionNumber(runs.count_since),
         started_for: RevisionNumber(runs.started_for),
         succeeded_for: RevisionNumber(runs.succeeded_for),
+        skipped: runs.skipped_since_unix_ms.map(|since| (Timestamp(since), runs.skip_cause)),
+        succeeded_at: runs.succeeded_unix_ms.map(Timestamp),
         scheduled_until: Timestamp(runs.scheduled_until_unix_ms),
         waits: runs.waits,
     })

@@ -27,17 +27,24 @@ use super::log::{
 use super::mounts::{file_from_log, file_to_log, secrets_from_log, secrets_to_log, volumes_from_log, volumes_to_log};
 use super::node_ports::{ports_from_wire, ports_to_wire};
 use super::operations::{operation_from_log, operation_to_log};
+use super::rollouts::{phase_from_log, phase_to_log};
 use super::runs::{run_from_log, run_to_log, runs_from_log, runs_to_log};
 
 /// The newest version of the stored form. Later ones are rejected.
-const FORMAT: u32 = 9;
+const FORMAT: u32 = 10;
 
-/// Earlier releases would drop the data of feature levels 3 to 10 silently, so a snapshot with any of it has a format that they reject.
+/// Earlier releases would drop the data of feature levels 3 to 11 silently, so a snapshot with any of it has a format that they reject.
 /// The defaults of level 4 do not count: an earlier release applies its own.
 fn format(model: &Model) -> u32 {
     let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
-    if specs().any(|spec| spec.field_of_observability_level().is_some()) {
+    if model.apps.values().any(|app| app.rollout != Default::default())
+        || model.keys.iter().any(|reply| matches!(reply.change, Change::SetRollout { .. }))
+        || specs().any(|spec| spec.field_of_rollouts_level().is_some())
+    {
         return FORMAT;
+    }
+    if specs().any(|spec| spec.field_of_observability_level().is_some()) {
+        return 9;
     }
     if model.access.version > 0 {
         return 8;
@@ -191,6 +198,7 @@ fn app_to_log(app: &App) -> wire::App {
         pushed: pushed_to_log(&app.pushed),
         run: app.run.as_deref().map(run_to_log),
         runs: runs_to_log(&app.runs),
+        rollout: phase_to_log(&app.rollout),
     }
 }
 
@@ -208,6 +216,7 @@ fn app_from_log(app: wire::App) -> Result<App> {
         pushed: pushed_from_log(app.pushed),
         run: app.run.map(run_from_log).transpose()?.map(Box::new),
         runs: runs_from_log(app.runs.unwrap_or_default())?,
+        rollout: phase_from_log(app.rollout),
         earlier: convert_each("earlier", app.earlier, revision_from_log)?,
         counted: app.counted.map(counted_from_log).unwrap_or_default(), // of a log from before it was kept
     })

@@ -133,6 +133,9 @@ impl Driver {
             .and_then(|cluster_state| cluster_state.apps.get(&app))
             .map_or(0, |seen| seen.counts.alive());
         let wanted = row.as_ref().map_or(0, |row| row.wanted);
+        // Only an operator can take the rollout further, so the wait is over.
+        let awaits_promotion = view.awaits_promotion(app);
+        let code = if awaits_promotion { "awaits_promotion" } else { "not_settled" };
         let reason = match &settled {
             Settled::Yes => None,
             Settled::Failed(why) => {
@@ -145,8 +148,8 @@ impl Driver {
             wanted,
             ready: row.as_ref().map_or(0, |row| row.ready),
             surplus: alive.saturating_sub(wanted),
-            settled: settled == Settled::Yes,
-            reason: reason.map(|text| bellows_proto::types::Reason { code: "not_settled".to_owned(), text }),
+            settled: settled == Settled::Yes || awaits_promotion,
+            reason: reason.map(|text| bellows_proto::types::Reason { code: code.to_owned(), text }),
         })
     }
 

@@ -84,7 +84,7 @@ fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
         parked,
         unplaced: unplaced.map_or(0, |unplaced| unplaced.count),
         policy,
-        reason: [row.warning, row.volume, row.certificate, row.metric]
+        reason: [row.errors, row.warning, row.volume, row.certificate, row.metric]
             .into_iter()
             .fold(unplaced_reason.or(row.release), both)
             .or(row.limited)

@@ -1,11 +1,12 @@
 //! Metrics of each app.
 
 use bellows_core::Core;
+use bellows_core::model::runs::RunOutcome;
 use bellows_core::view::rows::AppRow;
 use bellows_core::view::standby::StandbyRow;
 use bellows_core::view::trouble::TroubleKind;
 use bellows_core::view::usage::AppUsage;
-use bellows_types::{Bytes, CpuMilli};
+use bellows_types::{Bytes, CpuMilli, Timestamp};
 use prometheus::proto::{Bucket, Histogram, Metric, MetricType};
 
 use super::families::{Families, Labels};
@@ -24,6 +25,8 @@ pub(super) struct ObservedApp {
     troubles: Vec<TroubleKind>,
     held: u64,
     usage: AppUsage,
+    /// Only for a job.
+    succeeded_at: Option<Timestamp>,
 }
 
 impl ObservedApp {
@@ -32,11 +35,20 @@ impl ObservedApp {
         let observe = |row: AppRow| Self {
             troubles: view.troubles(row.id).into_iter().map(|(kind, _)| kind).collect(),
             held: core.state().and_then(|state| state.apps.get(&row.id)).map_or(0, |status| status.requests.held),
+            succeeded_at: core.model().apps.get(&row.id).and_then(last_success),
             usage: view.usage(row.id).unwrap_or_default(),
             row,
         };
         view.apps().into_iter().map(observe).collect()
     }
+}
+
+/// A job that has never succeeded has the time 0, so that an alert on its age fires for it too.
+fn last_success(app: &bellows_core::model::App) -> Option<Timestamp> {
+    app.current.spec.job()?;
+    // An earlier version has not stored the time.
+    let kept = || app.runs.ended.iter().rfind(|run| run.is_declared() && run.outcome() == Some(RunOutcome::Succeeded));
+    Some(app.runs.succeeded_at.or_else(|| Some(kept()?.changed_at)).unwrap_or_default())
 }
 
 impl Families {
@@ -47,6 +59,10 @@ impl Families {
             let counters = telemetry.lock().apps.get(&app.row.id).cloned().unwrap_or_default();
             self.add_counters(labels, &counters);
             self.add_responses(labels, &counters.responses);
+            if let Some(at) = app.succeeded_at {
+                let help = "When a run of the job last succeeded; 0 if none has.";
+                self.add(("job_last_success_timestamp_seconds", help), &labels, (at.0 / 1_000) as f64);
+            }
             if knows_replicas {
                 self.add_replicas(labels, app);
                 self.add_usage(labels, &app.usage);

@@ -21,7 +21,10 @@ const ABOUT: &str = "Bellows runs as many replicas of your apps as the load need
 
 /// The headings of `--help` and of the command reference. A new command needs its name here, a variant of [`Command`], and an arm in [`dispatch`].
 const GROUPS: &[help::CommandGroup] = &[
-    ("Deploy apps", &["apply", "diff", "wait", "get", "history", "rollback", "restart", "rm", "import", "schema"]),
+    (
+        "Deploy apps",
+        &["apply", "diff", "wait", "get", "history", "promote", "rollback", "restart", "rm", "import", "schema"],
+    ),
     ("Scale apps and run jobs", &["scale", "metric", "run", "job"]),
     ("See what is running", &["status", "apps", "replicas", "nodes", "top", "stats", "dashboard"]),
     ("Find out why", &["explain", "logs", "events", "doctor"]),

@@ -199,7 +199,12 @@ async fn follow_progress(
                     tokio::time::sleep(CONFIRMATION_DELAY).await;
                     break;
                 }
-                Ok(Some(progress)) if progress.settled => return Ok(progress),
+                Ok(Some(progress)) if progress.settled => {
+                    if progress.reason.as_ref().is_some_and(|reason| reason.code == "awaits_promotion") {
+                        bar.suspend(|| output::message!("{}: {}", target.app, reason(&progress)));
+                    }
+                    return Ok(progress);
+                }
                 Ok(Some(progress)) => {
                     must_confirm = target.confirm;
                     show(bar, &progress);

@@ -105,7 +105,7 @@ fn operator_rule(method: &str) -> Option<MethodRule> {
         "AppLog" => needs(&[Logs]).stream().costing(20),
         "Scale" => audited(&[Scale]).costing(2),
         "SetMetric" => needs(&[Metric]),
-        "Apply" | "ApplyApps" | "Revise" => audited(&[Apply]).costing(5),
+        "Apply" | "ApplyApps" | "Revise" | "Promote" | "RestartReplica" => audited(&[Apply]).costing(5),
         "RemoveApp" | "KillReplica" => audited(&[Delete]).costing(2),
         "StartRun" | "StopRun" => audited(&[Run]).costing(5),
         "Exec" | "Copy" | "PortForward" => audited(&[Exec]).stream().costing(5),

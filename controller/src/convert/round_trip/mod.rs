@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use bellows_core::input::NodePorts;
 use bellows_core::model::command::{Change, Command, Decision, NodeState, Outcome, Refusal};
+use bellows_core::model::rollout::RolloutPhase;
 use bellows_core::model::{
     App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RegistrySettings, RemovedNode, Revision, SealedSecret,
     TerminatedReplica,
@@ -178,10 +179,20 @@ fn revision() -> impl Strategy<Value = Revision> {
     )
 }
 
+fn rollout() -> impl Strategy<Value = RolloutPhase> {
+    prop_oneof![
+        Just(RolloutPhase::Testing),
+        Just(RolloutPhase::Deferred),
+        word().prop_map(RolloutPhase::Stopped),
+        any::<(u32, u64)>().prop_map(|(step, since)| RolloutPhase::Canary { step, since: Timestamp(since) }),
+    ]
+}
+
 fn app() -> impl Strategy<Value = App> {
     let counted = (any::<u64>(), word(), reason()).prop_map(|(at, by, why)| CountRecord { at: Timestamp(at), by, why });
-    (any::<(u32, u64, u32)>(), revision(), of(revision()), of(revision()), counted).prop_map(
-        |((id, generation, wanted), current, previous, last_good, counted)| App {
+    (any::<(u32, u64, u32)>(), revision(), of(revision()), of(revision()), counted, rollout()).prop_map(
+        |((id, generation, wanted), current, previous, last_good, counted, rollout)| App {
+            rollout,
             id: AppId(id),
             generation: Generation(generation),
             current,

@@ -4,9 +4,9 @@ use bellows_core::model::Model;
 use bellows_core::model::command::{AppDeclaration, Change};
 use bellows_core::model::runs::*;
 use bellows_types::app::{
-    AppKind, AppNames, BeforeRelease, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits, RunOptions,
+    AppKind, AppNames, BeforeRelease, CanaryStep, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits, RunOptions,
 };
-use bellows_types::{AppId, AppSpec, Millis, RevisionNumber, Timestamp};
+use bellows_types::{AppId, AppSpec, Millis, Permille, RevisionNumber, Timestamp};
 use proptest::collection::vec;
 use proptest::option::of;
 use proptest::prelude::*;
@@ -34,8 +34,17 @@ pub(super) fn spec_fields() -> BoxedStrategy<AppSpec> {
         args,
         limits,
     });
-    let release = (any::<bool>(), vec(word(), 0..3), of(before))
-        .prop_map(|(recreates, depends_on, before)| ReleaseRules { recreates, depends_on, before });
+    let step = any::<(u32, Option<u64>)>()
+        .prop_map(|(share, duration)| CanaryStep { share: Permille(share), duration: duration.map(Millis) });
+    let release = (any::<(bool, bool)>(), vec(word(), 0..3), of(before), vec(step, 0..3)).prop_map(
+        |((recreates, ignores_errors), depends_on, before, canary)| ReleaseRules {
+            recreates,
+            depends_on,
+            before,
+            canary,
+            ignores_errors,
+        },
+    );
     let names = (of(word()), vec(word(), 0..3), any::<bool>()).prop_map(|(project, aliases, all_ports)| AppNames {
         project,
         aliases,
@@ -123,6 +132,8 @@ fn runs() -> impl Strategy<Value = AppRuns> {
                 succeeded_for,
                 scheduled_until,
                 waits,
+                succeeded_at: waits.then_some(scheduled_until),
+                skipped: (!waits).then(|| (scheduled_until, "late".to_owned())),
             }
         },
     )

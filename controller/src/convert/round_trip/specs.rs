@@ -60,8 +60,10 @@ fn traffic() -> impl Strategy<Value = Traffic> {
             HoldLimits { requests, bytes: Bytes(bytes), time: Millis(time), covers_start, time_is_declared }
         });
     let hold = prop_oneof![Just(HoldLimits::default()), hold];
-    (vec(route, 0..3), of(any::<u32>()), of(any::<u32>()), hold, any::<u64>()).prop_map(
-        |(routes, limit, target, hold, slow_start)| Traffic {
+    let sticky = prop_oneof![of(word()).prop_map(Sticky::Cookie), word().prop_map(Sticky::Header)];
+    (vec(route, 0..3), of(any::<u32>()), of(any::<u32>()), hold, any::<u64>(), of(sticky)).prop_map(
+        |(routes, limit, target, hold, slow_start, sticky)| Traffic {
+            sticky,
             routes,
             limit,
             target,

@@ -1,13 +1,15 @@
-//! `bellows get`, `history`, `rollback`, `restart` and `wait`.
+//! `bellows get`, `history`, `rollback`, `restart`, `promote` and `wait`.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use bellows_appfile::to_app_file;
+use bellows_appfile::{changed_fields, to_app_file};
 use bellows_proto::operator::{
-    AppRevision, ListAppsRequest, ListRevisionsRequest, ListRevisionsResponse, ReviseRequest,
+    AppChanged, AppRevision, ListAppsRequest, ListRevisionsRequest, ListRevisionsResponse, PromoteRequest,
+    RestartReplicaRequest, RestartReplicaResponse, ReviseRequest,
 };
 use bellows_proto::types::AppSpec;
+use bellows_types::ReplicaId;
 use clap::Subcommand;
 use serde_json::json;
 
@@ -63,11 +65,24 @@ pub enum RevisionCommand {
         #[command(flatten)]
         waiting: WaitFlags,
     },
-    /// Replace all replicas of an app, as a rollout does
-    #[command(after_help = "Example:\n  bellows restart web --wait\n\nJSON: as `bellows scale`")]
+    /// Replace all replicas of an app as a rollout does, or one replica
+    #[command(
+        after_help = "Examples:\n  bellows restart web --wait\n  bellows restart 1-2-57\n\nJSON: as `bellows scale`"
+    )]
     Restart {
+        /// The app, or the id of a replica
+        app: String,
+        #[command(flatten)]
+        waiting: WaitFlags,
+    },
+    /// End the current step of a canary rollout
+    #[command(after_help = "Example:\n  bellows promote web --wait\n\nJSON: as `bellows scale`")]
+    Promote {
         /// The app
         app: String,
+        /// Skip all remaining steps
+        #[arg(long)]
+        full: bool,
         #[command(flatten)]
         waiting: WaitFlags,
     },
@@ -87,44 +102,84 @@ pub enum RevisionCommand {
 
 pub async fn run(command: RevisionCommand, globals: &Globals) -> Result<(), Failure> {
     let (connection, tenant, started) = (&mut Connection::open(globals)?, &*globals.tenant, Instant::now());
-    let (app, roll_back_to, flags) = match command {
-        RevisionCommand::Rollback { app, to, waiting } => (app, to.or(Some(0)), waiting),
-        RevisionCommand::Restart { app, waiting } => (app, None, waiting),
+    let (begun, flags) = match command {
+        RevisionCommand::Rollback { app, to, waiting } => {
+            (revise(connection, tenant, app, to.or(Some(0))).await?, waiting)
+        }
+        RevisionCommand::Restart { app, waiting } => (restart(connection, tenant, app).await?, waiting),
+        RevisionCommand::Promote { app, full, waiting } => (promote(connection, tenant, app, full).await?, waiting),
         RevisionCommand::History { app } => return history(&list(connection, tenant, &app).await?.revisions, globals),
         RevisionCommand::Get { app: None, project, .. } => return export(connection, project, globals).await,
-        RevisionCommand::Get { app: Some(app), revision, .. } => {
-            let all = list(connection, tenant, &app).await?;
-            let file = revision.map_or(Some(current_file(&all)), |number| {
-                all.revisions.iter().find(|one| one.number == number).map(file_of)
-            });
-            let file = file.ok_or_else(|| {
-                Failure::not_found(format!("app {app} has no such revision"))
-                    .hint(format!("`bellows history {app}` lists the kept ones"))
-            })?;
-            return output::result(
-                globals,
-                &json!({ "app": app, "generation": all.generation, "file": file }),
-                file.trim_end(),
-            );
-        }
+        RevisionCommand::Get { app: Some(app), revision, .. } => return get(connection, &app, revision, globals).await,
         RevisionCommand::Wait { apps, timeout } => {
             return wait(connection, &apps, &WaitFlags { wait: true, timeout }, globals).await;
         }
     };
+    let BegunChange { tenant, app, response, action } = begun;
+    if !response.notice.is_empty() && !globals.json() {
+        output::message!("note: {app}: {}", response.notice);
+    }
+    let revision = response.revision;
+    let mut change = views::change(response, &tenant, &app);
+    if flags.wait {
+        let target =
+            WaitTarget { tenant: &tenant, app: &app, generation: change.generation, revision, ..Default::default() };
+        change.waited = Some(waiting::until_settled(connection, &target, &flags, globals, started).await?);
+    }
+    let ready = change.waited.as_ref().map(waiting::ready_text).unwrap_or_default();
+    output::result(globals, &change, &format!("{app} {action}, generation {}{ready}", change.generation))
+}
+
+/// A change that the controller has accepted.
+struct BegunChange {
+    tenant: String,
+    app: String,
+    response: AppChanged,
+    /// Follows the app's name in the message.
+    action: String,
+}
+
+async fn revise(
+    connection: &mut Connection,
+    tenant: &str,
+    app: String,
+    roll_back_to: Option<u32>,
+) -> Result<BegunChange, Failure> {
     let request =
         ReviseRequest { tenant: tenant.to_owned(), app: app.clone(), idempotency_key: idempotency_key(), roll_back_to };
     let response = connection.call(async |client| client.revise(request.clone()).await).await?;
-    let revision = response.revision;
-    let mut change = views::change(response, tenant, &app);
-    if flags.wait {
-        let target = WaitTarget { tenant, app: &app, generation: change.generation, revision, ..Default::default() };
-        change.waited = Some(waiting::until_settled(connection, &target, &flags, globals, started).await?);
+    let action = if roll_back_to.is_some() { "rolls back" } else { "restarts" };
+    Ok(BegunChange { tenant: request.tenant, app, response, action: action.to_owned() })
+}
+
+/// An app may have a name that looks like the id of a replica. The app comes first, as it always has.
+async fn restart(connection: &mut Connection, tenant: &str, name: String) -> Result<BegunChange, Failure> {
+    let Ok(id) = name.parse::<ReplicaId>() else { return revise(connection, tenant, name, None).await };
+    if list(connection, tenant, &name).await.is_ok() {
+        return revise(connection, tenant, name, None).await;
     }
-    let (action, ready) = (
-        if roll_back_to.is_some() { "rolls back" } else { "restarts" },
-        change.waited.as_ref().map(waiting::ready_text).unwrap_or_default(),
-    );
-    output::result(globals, &change, &format!("{app} {action}, generation {}{ready}", change.generation))
+    let request = RestartReplicaRequest { replica: Some(views::wire_replica_id(id)) };
+    let RestartReplicaResponse { tenant, app, state } =
+        connection.call(async |client| client.restart_replica(request).await).await?;
+    Ok(BegunChange { tenant, app, response: state.unwrap_or_default(), action: format!("replaces replica {id}") })
+}
+
+async fn promote(connection: &mut Connection, tenant: &str, app: String, full: bool) -> Result<BegunChange, Failure> {
+    let request =
+        PromoteRequest { tenant: tenant.to_owned(), app: app.clone(), idempotency_key: idempotency_key(), full };
+    let response = connection.call(async |client| client.promote(request.clone()).await).await?;
+    Ok(BegunChange { tenant: request.tenant, app, response, action: "is promoted".to_owned() })
+}
+
+async fn get(connection: &mut Connection, app: &str, revision: Option<u32>, globals: &Globals) -> Result<(), Failure> {
+    let all = list(connection, &globals.tenant, app).await?;
+    let file = revision
+        .map_or(Some(current_file(&all)), |number| all.revisions.iter().find(|one| one.number == number).map(file_of));
+    let file = file.ok_or_else(|| {
+        Failure::not_found(format!("app {app} has no such revision"))
+            .hint(format!("`bellows history {app}` lists the kept ones"))
+    })?;
+    output::result(globals, &json!({ "app": app, "generation": all.generation, "file": file }), file.trim_end())
 }
 
 async fn wait(
@@ -195,16 +250,11 @@ fn file_of(revision: &AppRevision) -> String {
 }
 
 fn history(revisions: &[AppRevision], globals: &Globals) -> Result<(), Failure> {
-    // One line for each top-level field.
-    let fields = |revision| file_of(revision).replace("\n ", " ").lines().map(str::to_owned).collect::<BTreeSet<_>>();
     let (mut table, mut rows) = (Table::new(&[">REVISION", "MADE", "BY", "STATE", "CHANGED"]), Vec::new());
     for (index, one @ AppRevision { number, at_unix_ms, by, serving, waiting, worked, .. }) in
         revisions.iter().enumerate()
     {
-        let lines = &fields(one) ^ &fields(revisions.get(index + 1).unwrap_or(one));
-        let mut changed: Vec<_> =
-            lines.iter().filter_map(|line| line.trim_start_matches("# ").split(':').next()).collect();
-        changed.dedup();
+        let changed = changed_fields(&file_of(revisions.get(index + 1).unwrap_or(one)), &file_of(one));
         let state = [(*serving, "serving"), (*waiting, "waiting"), (*worked, "worked"), (index == 0, "being tested")]
             .into_iter()
             .find(|(is, _)| *is)

@@ -439,6 +439,8 @@ impl Operator for MockService {
         stop_run(StopRunRequest) -> Run;
         app_log(AppLogRequest) -> Self::AppLogStream;
         port_forward(tonic::Streaming<PortForwardRequest>) -> Self::PortForwardStream;
+        promote(PromoteRequest) -> AppChanged;
+        restart_replica(RestartReplicaRequest) -> RestartReplicaResponse;
         kill_replica(KillReplicaRequest) -> KillReplicaResponse;
     }
 }

@@ -1,0 +1,29 @@
+//! The phase of a rollout, as the log stores it.
+
+use bellows_core::model::rollout::RolloutPhase;
+use bellows_proto::log::{self as wire, rollout_phase::Phase};
+use bellows_types::Timestamp;
+
+/// Returns `None` for the default, so that earlier releases can read the snapshot.
+pub(super) fn phase_to_log(phase: &RolloutPhase) -> Option<wire::RolloutPhase> {
+    let phase = match phase {
+        RolloutPhase::Testing => return None,
+        RolloutPhase::Canary { step, since } => {
+            Phase::Canary(wire::CanaryPhase { step: *step, since_unix_ms: since.0 })
+        }
+        RolloutPhase::Stopped(why) => Phase::Stopped(why.clone()),
+        RolloutPhase::Deferred => Phase::Deferred(true),
+    };
+    Some(wire::RolloutPhase { phase: Some(phase) })
+}
+
+pub(super) fn phase_from_log(phase: Option<wire::RolloutPhase>) -> RolloutPhase {
+    match phase.and_then(|phase| phase.phase) {
+        None => RolloutPhase::Testing,
+        Some(Phase::Canary(canary)) => {
+            RolloutPhase::Canary { step: canary.step, since: Timestamp(canary.since_unix_ms) }
+        }
+        Some(Phase::Stopped(why)) => RolloutPhase::Stopped(why),
+        Some(Phase::Deferred(_)) => RolloutPhase::Deferred,
+    }
+}
