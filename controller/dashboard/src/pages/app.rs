@@ -1,10 +1,10 @@
 //! The page of one app: why it scaled, how it answers, what it uses, and what it consists of.
 
 use bellows_appfile::to_app_file;
-use bellows_core::model::App;
 use bellows_core::model::grant::AccessAction;
+use bellows_core::model::{App, object_key};
 use bellows_core::state::schedule::BoundsSource;
-use bellows_core::view::demand::{ScalingSignal, SignalRow};
+use bellows_core::view::demand::SignalRow;
 use bellows_core::view::rows::AppRow;
 use bellows_proto::operator::Event;
 use maud::{Markup, html};
@@ -15,13 +15,15 @@ use super::chart::marks;
 use super::events::{COARSE_STEPS_MS, FINE_STEPS_MS, event_list, is_landmark};
 use super::lists::ReplicaSelection;
 use super::parts::{
-    Tone, badge, bytes, cores, count_of, duration, link, needs_login, number, section, section_with, tile, time, url,
+    badge, bytes, cores, count_of, duration, link, needs_login, number, section, section_with, tile, url,
 };
 use super::sizing::{MIN_HISTORY_MS, replica_hours, suggest_resources};
 use super::suggestion::CurrentResources;
 use super::timeline::{DAY_MS, TimelinePoint};
 use super::view::PageView;
 use super::{PageParts, charts, traffic};
+
+const REVISIONS_IN_OVERVIEW: usize = 2;
 
 impl PageView<'_> {
     pub(super) async fn app(&self) -> Result<PageParts, Status> {
@@ -30,37 +32,27 @@ impl PageView<'_> {
         let read = self.read(move |core| {
             Some((core.view().app(id)?, core.view().demand(id)?, core.view().recent_oom_kill(id).is_some()))
         });
-        let (rows, problems, why, parts) = tokio::try_join!(
-            read,
-            self.own_problems("app"),
-            self.explain(&spec.tenant, &spec.name),
-            self.app_parts(&app)
-        )?;
+        let (rows, problems) = tokio::try_join!(read, self.own_problems("app"))?;
         let (row, demand, lacks_memory) = rows.ok_or_else(|| Status::not_found("the app was removed"))?;
-        let events =
-            self.source.latest_events(&spec.name, 500, &|event| event.app == spec.name && event.tenant == spec.tenant);
-        let signals: Vec<_> = demand.signals.iter().map(|row| row.signal.clone()).collect();
-        let points = self.timeline(id, &signals, self.range().1);
         let latest = self.source.traffic(id).latest;
         let is_job = spec.job().is_some();
-        let has_requests = !spec.traffic.routes.is_empty() || points.iter().any(|one| one.sample.requests() > 0.0);
-        let attention = self.attention(&problems).await;
-        let file = html! { pre.card tabindex="0" { (to_app_file(&(&**spec).into())) } };
-        let body = html! {
-            (self.app_tabs())
-            @if !is_job { dl.tiles { (count_tiles(&row)) @if has_requests { (traffic::tiles(&latest, None)) } (hours_tile(&points, row.bounds.is_some())) } }
-            (attention)
-            @if is_job { (parts) } @else { (self.scaling(&points, &demand.signals, &events)) }
-            @if has_requests { (self.requests(&app, &points)) }
-            (self.resources(&app, &points, &signals, lacks_memory))
-            (why)
-            @if !is_job { (parts) }
-            div #past.columns {
-                (section("Events", event_list(&events, COARSE_STEPS_MS, 12)))
-                (section("Revisions", self.revisions(&app)))
+        let content = match self.get("tab") {
+            "replicas" => self.app_parts(&app).await?,
+            "resources" => self.resources(&app, &demand.signals, lacks_memory),
+            "history" => html! {
+                div #past.columns {
+                    (section("Events", event_list(&self.app_events(&app), COARSE_STEPS_MS, 30)))
+                    (section("Revisions", self.revisions(&app, usize::MAX).await?))
+                }
+            },
+            "explanation" => self.explain(&spec.tenant, &spec.name).await?,
+            "configuration" => {
+                let file = html! { pre.card tabindex="0" { (to_app_file(&(&**spec).into())) } };
+                section("Configuration", if self.is_logged_in() { file } else { needs_login() })
             }
-            (section("Configuration", if self.is_logged_in() { file } else { needs_login() }))
+            _ => self.app_overview(&app, &row, &demand.signals, self.attention(&problems).await).await?,
         };
+        let body = html! { (self.app_tabs()) (content) };
         let (tone, state) = app_state(&row, is_job, !problems.is_empty(), &latest);
         let heading = html! {
             (badge(tone, state))
@@ -75,13 +67,62 @@ impl PageView<'_> {
     }
 
     pub(super) fn app_tabs(&self) -> Markup {
-        let tabs =
-            [("/app", "Overview", true), ("/logs", "Log", !self.is_logged_in() || self.has_action(AccessAction::Logs))];
+        let name = ("name", self.get("name"));
+        let is_app_page = self.request.path == "/app";
+        let tabs = ["Replicas", "Resources", "History", "Explanation", "Configuration"]
+            .map(|title| (title, title.to_lowercase()));
+        let is_overview = is_app_page && tabs.iter().all(|(_, tab)| tab != self.get("tab"));
         html! {
-            p.tabs { @for (path, name, _) in tabs.into_iter().filter(|(.., is_offered)| *is_offered) {
-                a href=(url(path, &[("name", self.get("name"))])) aria-current=(self.request.path == path) { (name) }
-            } }
+            p.tabs {
+                a href=(url("/app", &[name])) aria-current=(is_overview) { "Overview" }
+                @for (title, tab) in &tabs {
+                    a href=(url("/app", &[name, ("tab", tab)])) aria-current=(is_app_page && tab == self.get("tab")) { (title) }
+                }
+                @if !self.is_logged_in() || self.has_action(AccessAction::Logs) {
+                    a href=(url("/logs", &[name])) aria-current=(!is_app_page) { "Log" }
+                }
+            }
         }
+    }
+
+    async fn app_overview(
+        &self,
+        app: &App,
+        row: &AppRow,
+        signals: &[SignalRow],
+        attention: Markup,
+    ) -> Result<Markup, Status> {
+        let (id, spec) = (app.id, &app.current.spec);
+        let kinds: Vec<_> = signals.iter().map(|row| row.signal.clone()).collect();
+        let points = self.timeline(id, &kinds, self.range().1);
+        let has_requests = !spec.traffic.routes.is_empty() || points.iter().any(|one| one.sample.requests() > 0.0);
+        let callees = self.read(move |core| core.view().callees(id)).await?;
+        let calls = html! {
+            @if callees.is_empty() { p.card.empty { "It has called no other app lately." } }
+            @else { ul.events.card { @for name in &callees { li { (link("app", &object_key(&spec.tenant, name))) } } } }
+        };
+        Ok(html! {
+            @if spec.job().is_some() {
+                (attention) (section("Runs", self.runs(Some(id)).await?))
+            } @else {
+                dl.tiles {
+                    (count_tiles(row))
+                    @if has_requests { (traffic::tiles(&self.source.traffic(id).latest, None)) }
+                    (hours_tile(&points, row.bounds.is_some()))
+                }
+                (attention) (self.scaling(&points, signals, &self.app_events(app)))
+            }
+            @if has_requests { (self.requests(app, &points)) }
+            div #past.columns {
+                (section("Revisions", self.revisions(app, REVISIONS_IN_OVERVIEW).await?))
+                (section("Calls", calls))
+            }
+        })
+    }
+
+    fn app_events(&self, app: &App) -> Vec<Event> {
+        let spec = &app.current.spec;
+        self.source.latest_events(&spec.name, 500, &|event| event.app == spec.name && event.tenant == spec.tenant)
     }
 
     fn scaling(&self, points: &[TimelinePoint], signals: &[SignalRow], events: &[Event]) -> Markup {
@@ -113,7 +154,9 @@ impl PageView<'_> {
         )
     }
 
-    fn resources(&self, app: &App, points: &[TimelinePoint], signals: &[ScalingSignal], lacks_memory: bool) -> Markup {
+    fn resources(&self, app: &App, signals: &[SignalRow], lacks_memory: bool) -> Markup {
+        let signals = &signals.iter().map(|row| row.signal.clone()).collect::<Vec<_>>();
+        let points = &self.timeline(app.id, &[], self.range().1);
         let suggested = suggest_resources(&self.timeline(app.id, &[], DAY_MS));
         let declared = app.current.spec.resources;
         let current = CurrentResources { declared, limits: &app.current.spec.limits, signals, lacks_memory };
@@ -131,8 +174,7 @@ impl PageView<'_> {
                 }
             }
         };
-        let ranges = html! { @if app.current.spec.job().is_some() { (self.range_choice(points)) } };
-        section_with("Resources", ranges, body)
+        section_with("Resources", self.range_choice(points), body)
     }
 
     /// Lists the runs, replicas, routes and volumes, as far as the app has any.
@@ -152,22 +194,6 @@ impl PageView<'_> {
             lists.push(("Volumes", self.volumes(Some(app.volume_keys().collect())).await?));
         }
         Ok(html! { @for (title, list) in lists { (section(title, list)) } })
-    }
-
-    fn revisions(&self, app: &App) -> Markup {
-        html! {
-            ul.events.card { @for one in app.history() { li {
-                (time(one.at.0))
-                div {
-                    p {
-                        strong { "Revision " (one.number.0) } " "
-                        @if one.number == app.serving().number { (badge(Tone::Good, "serves")) } @else if one.proven { (badge(Tone::Neutral, "worked")) }
-                    }
-                    p.quiet { "image " (link("image", &one.spec.image)) ", by " (one.by) }
-                }
-                @if one.number != app.current.number { (self.action("roll back", one.number.0)) }
-            } } }
-        }
     }
 }
 

@@ -10,6 +10,7 @@ use bellows_core::state::node::Liveness;
 use bellows_core::state::replica::Replica;
 use bellows_core::view::rows::{NodeRow, state_word};
 use bellows_proto::operator::Member;
+use bellows_types::outcomes::OutcomeCounts;
 use bellows_types::{AppId, NodeId, ReplicaId, Resources};
 use maud::{Markup, html};
 use tonic::Status;
@@ -18,6 +19,7 @@ use super::parts::{Tone, badge, bytes, cores, link, no_value, reserved_and_used,
 use super::table::SortKey::{Number, Text};
 use super::table::{Column, text};
 use super::text::sentence;
+use super::traffic::{failed_share, mean_time};
 use super::view::PageView;
 
 /// Without texts of its own, because there may be 100,000.
@@ -29,6 +31,8 @@ struct ListedReplica {
     revision: u32,
     attempt: u32,
     used: Resources,
+    /// Of the last minute.
+    outcomes: OutcomeCounts,
 }
 
 #[derive(Clone, Copy)]
@@ -88,7 +92,7 @@ impl PageView<'_> {
         let grant = self.grant();
         let mut replicas = self.read(move |core| list_replicas(core, &grant, selection)).await?;
         replicas.sort_by_key(|replica| (replica.state == "ready", replica.id));
-        let columns: [Column<ListedReplica>; 8] = [
+        let columns: [Column<ListedReplica>; 10] = [
             ("Replica", |one| Text(one.id.to_string().into())),
             ("App", |one| text(&one.app)),
             ("Node", |one| text(&one.node)),
@@ -97,6 +101,8 @@ impl PageView<'_> {
             ("Attempt", |one| Number(one.attempt.into())),
             ("CPU", |one| Number(one.used.cpu.0)),
             ("Memory", |one| Number(one.used.memory.0)),
+            ("Errors", |one| Number(one.outcomes.failed_percent().unwrap_or(0))),
+            ("Mean latency", |one| Number(one.outcomes.mean_time().unwrap_or_default().0)),
         ];
         Ok(self.table("replicas", replicas, &columns, |one| {
             [
@@ -108,6 +114,8 @@ impl PageView<'_> {
                 html! { span.bad[one.attempt > 1] { (one.attempt) } },
                 whole(cores(one.used.cpu.0)),
                 whole(bytes(one.used.memory.0)),
+                failed_share(one.outcomes),
+                mean_time(one.outcomes),
             ]
         }))
     }
@@ -205,6 +213,7 @@ fn list_replicas(core: &Core, grant: &Grant, selection: ReplicaSelection) -> Vec
         revision: one.revision.0,
         attempt: one.observed.attempt,
         used: one.observed.used,
+        outcomes: core.view().replica_outcomes(one.app, one.id),
     });
     listed.collect()
 }

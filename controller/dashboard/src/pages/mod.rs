@@ -15,6 +15,7 @@ mod lists;
 mod log;
 mod overview;
 mod parts;
+mod revisions;
 mod routes;
 mod sizing;
 mod suggestion;

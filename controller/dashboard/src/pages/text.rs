@@ -79,9 +79,9 @@ fn target_of(command: &str, (kind, subject): (&str, &str)) -> Option<CommandTarg
         ["uncordon", node] => return action("uncordon", "node", node.to_owned()),
         ["logs", app] => url("/logs", &[("name", &object_key(tenant, app))]),
         ["job", "logs", run] => url("/replica", &[("run", run)]) + "#log",
-        ["history", app] => page_of("app", &object_key(tenant, app))? + "#revisions",
+        ["history", app] => page_of("app", &object_key(tenant, app))? + "&tab=history#revisions",
         ["explain", name] if subject == object_key(tenant, name) || subject == name => {
-            page_of(kind, subject)? + "#explanation"
+            page_of(kind, subject)? + if kind == "app" { "&tab=explanation" } else { "#explanation" }
         }
         ["explain", name] => url("/search", &[("q", name)]),
         ["member", "ls" | "list"] => "/controllers".to_owned(),
@@ -107,7 +107,7 @@ mod tests {
         let (app, node) = (("app", "shop/web"), ("node", "n1"));
         let cases = [
             ("bellows logs web --tenant shop --previous", app, Some("/logs?name=shop%2Fweb")),
-            ("bellows explain web --tenant shop", app, Some("/app?name=shop%2Fweb#explanation")),
+            ("bellows explain web --tenant shop", app, Some("/app?name=shop%2Fweb&tab=explanation")),
             ("bellows explain n1", node, Some("/node?name=n1#explanation")),
             ("bellows explain n2", app, Some("/search?q=n2")),
             ("bellows job logs 7 --tenant shop", app, Some("/replica?run=7#log")),

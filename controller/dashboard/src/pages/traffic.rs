@@ -1,5 +1,6 @@
 //! The latest request rate, error share and latency of an app or of the cluster.
 
+use bellows_types::outcomes::OutcomeCounts;
 use maud::{Markup, html};
 
 use super::parts::{latency, link, no_value, number, tile, whole};
@@ -28,6 +29,21 @@ pub(super) fn errors(sample: &AppSample) -> Markup {
 
 pub(super) fn p99(sample: &AppSample) -> Markup {
     html! { @if sample.requests() > 0.0 { span.whole.warning[is_slow(sample)] { (latency(sample.p99_ms)) } } @else { (no_value()) } }
+}
+
+pub(super) fn failed_share(outcomes: OutcomeCounts) -> Markup {
+    if outcomes.requests == 0 {
+        return no_value();
+    }
+    let percent = 100.0 * outcomes.failed as f64 / outcomes.requests as f64;
+    html! { span.whole.bad[percent >= HIGH_ERROR_PERCENT.into()] { (number(percent)) " %" } }
+}
+
+pub(super) fn mean_time(outcomes: OutcomeCounts) -> Markup {
+    if outcomes.requests == 0 {
+        return no_value();
+    }
+    whole(latency(outcomes.total_ms as f32 / outcomes.requests as f32))
 }
 
 /// `slow_app` is named, because the latency of all requests together can hide it.

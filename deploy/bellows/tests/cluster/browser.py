@@ -174,20 +174,13 @@ def check_charts(browser: Browser, load: Load) -> None:
     load.stopped.set()
     drawn = until("three samples", lambda: (drawn := charts()) and len(drawn["chart-replicas"]["times"]) >= 3 and drawn)
     assert browser.script("return document.querySelector('figure.chart').id") == "chart-replicas"
-    units = {"replicas": "", "signal-0": "/s", "latency": " m?s", "requests": "/s", "cpu": "m", "memory": " MiB"}
-    for name, unit in units.items():
-        chart = drawn[f"chart-{name}"]
-        times, values = chart["labels"]
-        assert chart["isPainted"] and chart["range"] == [chart["times"][0], chart["times"][-1]], (name, chart)
-        assert times and all(re.fullmatch(r"\d\d:\d\d(:\d\d)?", label) for label in times), (name, times)
-        assert len(values) > 1 and all(re.fullmatch(r"[\d.]+" + unit, label) for label in values), (name, values)
-    assert max(drawn["chart-memory"]["lines"]["reserved"]) >= 32 and max(drawn["chart-memory"]["lines"]["used"]) > 0
+    check_axes(drawn, {"replicas": "", "signal-0": "/s", "latency": " m?s", "requests": "/s"})
     browser.wait_for("//dt[.='Replica-hours']/../dd[contains(., 'at the peak count')]")
 
     area = "#chart-replicas .u-over"
     browser.point(area, -200, "pointerDown", -100, 100, "pointerUp", 0)
     zoomed = charts()["chart-replicas"]["range"]
-    assert zoomed[0] > drawn["chart-replicas"]["range"][0] and charts()["chart-cpu"]["range"] == zoomed
+    assert zoomed[0] > drawn["chart-replicas"]["range"][0] and charts()["chart-requests"]["range"] == zoomed
     until("a sample without requests", lambda: charts()["chart-requests"]["lines"]["all"][-1] == 0)
     later = charts()
     assert later["chart-latency"]["lines"]["p99"][-1] is None and any(later["chart-latency"]["lines"]["p99"])
@@ -196,6 +189,21 @@ def check_charts(browser: Browser, load: Load) -> None:
     assert re.fullmatch(r"ready\d+", tooltip[1]) and any("÷ target" in line for line in tooltip), tooltip
     browser.point(".unzoom", 0, "pointerDown", "pointerUp")
     assert charts()["chart-replicas"]["range"][0] == later["chart-replicas"]["times"][0]
+    browser.wait_for("//*[@id='revisions']//p[contains(., 'requests under this leader')]")
+
+    browser.open(SHOP + "&tab=resources")
+    drawn = until("the charts of resources", charts)
+    check_axes(drawn, {"cpu": "m", "memory": " MiB"})
+    assert max(drawn["chart-memory"]["lines"]["reserved"]) >= 32 and max(drawn["chart-memory"]["lines"]["used"]) > 0
+
+
+def check_axes(drawn: dict, units: dict[str, str]) -> None:
+    for name, unit in units.items():
+        chart = drawn[f"chart-{name}"]
+        times, values = chart["labels"]
+        assert chart["isPainted"] and chart["range"] == [chart["times"][0], chart["times"][-1]], (name, chart)
+        assert times and all(re.fullmatch(r"\d\d:\d\d(:\d\d)?", label) for label in times), (name, times)
+        assert len(values) > 1 and all(re.fullmatch(r"[\d.]+" + unit, label) for label in values), (name, values)
 
 
 def write_screenshot(browser: Browser, load: Load) -> None:
@@ -293,7 +301,7 @@ def check(browser: Browser) -> None:
     browser.wait_for("//*[@id='needs-attention'][contains(., '<b id=markup>no database')][contains(., 'rollback released')]")
     lists = browser.script("return [...document.querySelectorAll('#lists a')].map(link => link.pathname)")
     assert len(lists) == 12, lists
-    for path in [*lists, "/search?q=<b id=markup>", SHOP, "/logs?name=default/broken", node, f"/replica?name={replica['id']}"]:
+    for path in [*lists, "/search?q=<b id=markup>", SHOP, SHOP + "&tab=history", "/logs?name=default/broken", node, f"/replica?name={replica['id']}"]:
         check_view(browser, path)
     if is_update:
         write_screenshot(browser, load)

@@ -161,8 +161,11 @@ fn changes_from_another_machine_need_tls_a_session_and_its_form() {
     assert!(login.contains("HttpOnly; SameSite=Lax; Secure"), "{login}");
     is_forbidden(request(&[&link]));
     let (cookie, app) = (between(&login, "set-cookie: ", ";"), format!("{origin}/app?name=default/web"));
-    let (public, private) = (request(&[&app]), request(&["-b", cookie, &app]));
-    assert!(public.contains("1 of 1") && !public.contains("private-value") && private.contains("private-value"));
+    assert!(request(&[&app]).contains("1 of 1"));
+    assert!(!request(&[&format!("{app}&tab=history")]).contains("private-value"));
+    let file = format!("{app}&tab=configuration");
+    let (public, private) = (request(&[&file]), request(&["-b", cookie, &file]));
+    assert!(!public.contains("private-value") && private.contains("private-value"));
 
     let token = between(&private, "name=\"token\" value=\"", "\"");
     let post = |url: &str, cookie, token| {
