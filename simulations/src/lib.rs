@@ -10,3 +10,4 @@
 pub mod chaos;
 pub mod elastic;
 mod random;
+mod routes;

@@ -475,7 +475,19 @@ impl Simulation {
 }
 
 fn app_traffic((app, demand): (agent::AppId, agent::AppDemand)) -> core::input::AppTraffic {
-    let agent::AppDemand { forwarded, held, arrivals, oldest_held, refused, last_refusal, metered, callers } = demand;
+    let agent::AppDemand { forwarded, held, arrivals, oldest_held, refused, last_refusal, metered, callers, outcomes } =
+        demand;
     let (forwarded, metered) = (Some(forwarded), Some(metered));
-    core::input::AppTraffic { app, forwarded, held, arrivals, oldest_held, refused, last_refusal, metered, callers }
+    core::input::AppTraffic {
+        app,
+        forwarded,
+        held,
+        arrivals,
+        oldest_held,
+        refused,
+        last_refusal,
+        metered,
+        callers,
+        outcomes,
+    }
 }

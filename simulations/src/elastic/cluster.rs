@@ -7,6 +7,7 @@ use bellows_core::effect::{Effect, Event, Order, OrderAction};
 use bellows_core::ids::{AppId, Leadership, LogIndex, NodeId, SessionId, Token};
 use bellows_core::input::{AgentIdentity, Input, NodeFacts, Request, Requester, TrafficReport};
 use bellows_core::model::command::Outcome;
+use bellows_core::state::routes::RouteUpdate;
 use bellows_core::task::{Task, TaskResult};
 use bellows_core::{Config, Core};
 use bellows_types::pool::PoolSpec;
@@ -34,6 +35,8 @@ pub(super) struct ElasticCluster {
     /// The leader fails when it has made this many more proposals. Whether the last one is committed comes second.
     pub fails_after: Option<(u64, bool)>,
     pub term: u64,
+    /// The routes that each node has not taken yet. Only for nodes with an entry.
+    pub routes: BTreeMap<NodeId, Vec<RouteUpdate>>,
     inbox: VecDeque<Input>,
     reply: Option<Outcome>,
     last_index: u64,
@@ -52,6 +55,7 @@ impl ElasticCluster {
             moves: 0,
             fails_after: None,
             term: 1,
+            routes: BTreeMap::new(),
             inbox: VecDeque::new(),
             reply: None,
             last_index: 0,
@@ -103,6 +107,9 @@ impl ElasticCluster {
             Effect::StartTask { id, task: Task::Provider(pool, call) } => self.cloud.begin(self.now, id, *pool, call),
             Effect::StartTask { id, task: Task::Volume { .. } } => {
                 self.inbox.push_back(Input::TaskEnded { id, result: TaskResult::Sized(VOLUME_SIZE) });
+            }
+            Effect::Routes { node, updates, .. } => {
+                self.routes.entry(node).and_modify(|waiting| waiting.extend(updates));
             }
             Effect::Greet { node, .. }
             | Effect::Orders { node, .. }
@@ -185,6 +192,11 @@ impl ElasticCluster {
     /// Lets one second pass.
     pub fn advance(&mut self) {
         self.now = self.now + Millis(1_000);
+        self.end_second();
+    }
+
+    /// Does what happens once a second, for a caller that moves the clock in smaller steps.
+    pub fn end_second(&mut self) {
         while let Some((id, result)) = self.cloud.finish_call(self.now) {
             self.step(Input::TaskEnded { id, result });
         }

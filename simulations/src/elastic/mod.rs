@@ -6,15 +6,18 @@
 mod agent;
 mod cloud;
 mod cluster;
+mod errors;
 mod faults;
 mod full_releases;
 mod jobs;
 mod large_wakes;
 mod queue;
+mod requests;
 mod scenarios;
 mod traffic;
 mod volume_releases;
 
+pub use errors::{ReleaseOutcome, break_one_replica, promote_canary, release_broken_revision, release_good_revision};
 pub use faults::{FaultRunCounts, run_with_faults};
 pub use full_releases::release_on_full_cluster;
 pub use large_wakes::wake_beside_small_servers;

@@ -7,6 +7,7 @@ mod capacity;
 mod chaos;
 mod data;
 mod elastic;
+mod errors;
 mod releases;
 mod restored;
 mod standby;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bellows_agent_core as agent;
 use bellows_agent_core::traffic::{
-    AppBalancer, BackendUpdate, Dequeued, FallbackRoute, LocalReplica, Owner, RouteChange, RouteTable, RoutedApp,
-    RoutedReplica, StartingReplicas, Ticket, TrafficPolicy,
+    AppBalancer, BackendUpdate, Demand, Dequeued, FallbackRoute, LocalReplica, RouteChange, RouteTable, RoutedApp,
+    Ticket, TrafficPolicy,
 };
-use bellows_core::state::routes::{PublishedApp, PublishedFallback, RouteReplica, RouteUpdate};
+use bellows_core::state::routes::{PublishedApp, PublishedFallback, RouteUpdate};
 use bellows_types::AppId;
 
 use super::TrafficEvent;
@@ -111,8 +111,8 @@ impl Simulation {
             return;
         }
         for app in std::mem::take(&mut ingress.unreported) {
-            let Some(balancer) = self.servers[server].ingress.balancers.get(&app) else { continue };
-            let demand = balancer.demand();
+            let Some(balancer) = self.servers[server].ingress.balancers.get_mut(&app) else { continue };
+            let demand = Demand { outcomes: balancer.take_outcomes(), ..balancer.demand() };
             self.agent(server, [agent::Input::Demand { app, demand }]);
         }
     }
@@ -153,31 +153,11 @@ impl Simulation {
     }
 
     fn backend_update(&self, server: ServerIndex, update: RouteUpdate) -> BackendUpdate {
-        let own = self.servers[server].node;
-        let routed = |replica: RouteReplica| RoutedReplica {
-            replica: replica.id,
-            owner: if Some(replica.node) == own { Owner::Local } else { Owner::Remote(replica.owner) },
-            node: replica.node,
-            ready: replica.ready,
-            parked: replica.parked,
-            surplus: replica.surplus,
-            standby: replica.standby && self.options.injected_bug != InjectedBug::HideStandbyRoutes,
-        };
-        let terms = update.terms;
-        BackendUpdate {
-            version: update.version,
-            full: update.whole,
-            policy: TrafficPolicy {
-                limit: terms.limit,
-                hold: terms.hold,
-                slow_start: terms.slow_start,
-                target: terms.target,
-            },
-            replicas: update.replicas.into_iter().map(routed).collect(),
-            removed: update.gone,
-            wait_reason: update.waiting,
-            starting: StartingReplicas { count: update.starting, target: terms.target.unwrap_or(1) },
+        let mut update = crate::routes::backend_update(update, self.servers[server].node);
+        if self.options.injected_bug == InjectedBug::HideStandbyRoutes {
+            update.replicas.iter_mut().for_each(|replica| replica.standby = false);
         }
+        update
     }
 
     pub(crate) fn publish_endpoint(&mut self, server: ServerIndex, endpoint: agent::ReplicaEndpoint) {

@@ -3,7 +3,8 @@
 use bellows_agent_core as agent;
 use bellows_agent_core::traffic::balancer::TrackedRequest;
 use bellows_agent_core::traffic::{
-    Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestOutcome, ResponseStart,
+    Admission, AppBalancer, DeclineReason, Dequeued, RequestDecision, RequestKey, RequestOutcome, RequestResult,
+    ResponseStart, ResultKind,
 };
 use bellows_types::AppId;
 
@@ -45,6 +46,11 @@ pub(super) struct OpenRequest {
     has_response: bool,
     /// Its call of another app has failed, so it gets a server error.
     has_failed_call: bool,
+}
+
+/// Clients ask for a few pages in turn.
+fn key_of(number: RequestNumber) -> RequestKey {
+    RequestKey::new(&(number % 7).to_string(), None)
 }
 
 impl Simulation {
@@ -182,7 +188,11 @@ impl Simulation {
         let sent_at = self.servers[origin].clock(request.sent_at);
         let response =
             ResponseStart { sent_at, ahead: request.tracked.ahead, is_server_error: request.has_failed_call };
-        self.with_balancer(origin, app, |balancer, now| balancer.response_began(now, replica, response));
+        let kind = if request.has_failed_call { ResultKind::Failure } else { ResultKind::Success };
+        self.with_balancer(origin, app, |balancer, now| {
+            balancer.response_began(now, replica, response);
+            balancer.record(now, RequestResult { replica, key: key_of(number), sent_at, kind });
+        });
         if self.servers[owner].ingress.balancers.get(&app).is_some_and(AppBalancer::measures_wake) {
             self.with_balancer(owner, app, |balancer, now| balancer.local_answer_began(now, replica));
         }
@@ -198,6 +208,11 @@ impl Simulation {
                 self.update_balancer(owner, app, |balancer, now| balancer.admitted_done(now, replica, outcome));
             }
             if self.servers[origin].agent.is_some() {
+                if outcome == RequestOutcome::Failed {
+                    let sent_at = self.servers[origin].clock(request.sent_at);
+                    let result = RequestResult { replica, key: key_of(number), sent_at, kind: ResultKind::Failure };
+                    self.with_balancer(origin, app, |balancer, now| balancer.record(now, result));
+                }
                 if request.has_response {
                     self.with_balancer(origin, app, AppBalancer::response_ended);
                 }
