@@ -23,7 +23,7 @@ impl ReplicaIdentity {
 }
 
 /// Requests and their descriptions.
-const REQUESTS: [(&str, &str); 11] = [
+const REQUESTS: [(&str, &str); 12] = [
     ("/burn?seconds=60&share=100&cores=1", "burn CPU in the background (share in percent)"),
     ("/burn?ms=200", "burn CPU, then answer"),
     ("/hold?mb=64", "hold memory; mb=0 releases it"),
@@ -32,6 +32,7 @@ const REQUESTS: [(&str, &str); 11] = [
     ("/echo", "WebSocket echo"),
     ("/busy?seconds=60", "hold the busy mark open"),
     ("/hang", "never answer"),
+    ("/fail", "answer all later requests with status 500, as with the variable DEMO_FAIL"),
     ("/exit?code=3", "exit with this code"),
     ("/crash", "exit by a signal"),
     ("/health", "health check"),

@@ -4,13 +4,15 @@ use std::convert::Infallible;
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
-use axum::extract::{Query, State};
+use axum::extract::{Query, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use serde::Deserialize;
@@ -30,6 +32,8 @@ struct DemoState {
     replica: Arc<ReplicaIdentity>,
     started: Instant,
     memory: HeldMemory,
+    /// Requests get status 500, while `/health` still passes.
+    is_failing: Arc<AtomicBool>,
 }
 
 pub fn router() -> Router {
@@ -37,6 +41,7 @@ pub fn router() -> Router {
         replica: Arc::new(ReplicaIdentity::from_env()),
         started: Instant::now(),
         memory: HeldMemory::default(),
+        is_failing: Arc::new(std::env::var_os("DEMO_FAIL").is_some().into()),
     };
     Router::new()
         .route("/", get(show))
@@ -49,8 +54,22 @@ pub fn router() -> Router {
         .route("/hang", get(hang))
         .route("/exit", get(exit).post(exit))
         .route("/crash", get(crash).post(crash))
+        .route("/fail", get(fail).post(fail))
+        .layer(middleware::from_fn_with_state(state.clone(), answer_unless_failing))
         .route("/health", get(health))
         .with_state(state)
+}
+
+async fn fail(State(state): State<DemoState>) -> String {
+    state.is_failing.store(true, Ordering::Relaxed);
+    format!("{} answers with status 500 from now on\n", state.replica.replica)
+}
+
+async fn answer_unless_failing(State(state): State<DemoState>, request: Request, next: Next) -> Response {
+    if state.is_failing.load(Ordering::Relaxed) {
+        return (StatusCode::INTERNAL_SERVER_ERROR, "this replica was told to fail\n").into_response();
+    }
+    next.run(request).await
 }
 
 async fn show(State(state): State<DemoState>, headers: HeaderMap) -> Response {

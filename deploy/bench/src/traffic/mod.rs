@@ -5,6 +5,7 @@ mod background_load;
 mod cold_start;
 mod cost;
 mod cycles;
+mod errors;
 pub mod http_client;
 mod internal;
 mod load_generator;
@@ -88,6 +89,10 @@ enum Part {
     Idle,
     /// Calls between apps, a chain of sleeping apps, and a changed secret
     Internal,
+    /// Failed requests with a broken replica and a broken revision, and the time of a good release
+    Errors,
+    /// Good releases that are stopped by mistake, in the simulator
+    ErrorRates,
 }
 
 pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
@@ -99,6 +104,12 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
     }
     if wanted(Part::Internal) {
         rows.extend(internal::rows(globals, arguments.rounds).await?);
+    }
+    if wanted(Part::Errors) {
+        rows.extend(errors::rows(globals).await?);
+    }
+    if wanted(Part::ErrorRates) {
+        rows.extend(errors::simulated_rows()?);
     }
     if wanted(Part::Step) {
         rows.extend(step::rows(globals, arguments.steps).await?);
