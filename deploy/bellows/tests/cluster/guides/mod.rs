@@ -1,5 +1,6 @@
 //! Follows the guides in `docs/` as a reader would. [`page`] says which of their code blocks are run.
 
+mod canaries;
 mod compose;
 mod official_images;
 pub mod page;
