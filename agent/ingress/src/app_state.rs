@@ -70,8 +70,8 @@ impl AppState {
         }
     }
 
-    /// Notifies all other ingresses that wait for capacity in this replica, unless requests held here have used it. Those that come too late
-    /// are declined again.
+    /// Notifies all other ingresses that wait for capacity in this replica, unless requests held here have used it.
+    /// Those that come too late are declined again.
     pub(super) fn notify_capacity(&mut self, now: Timestamp, replica: ReplicaId) {
         if !self.capacity_waiters.is_empty()
             && self.capacity_waiters.contains_key(&replica)
@@ -81,7 +81,8 @@ impl AppState {
         }
     }
 
-    /// Sends decisions to held requests. A client that has disconnected returns its permit when it drops the receiver, see `HeldRequest`.
+    /// Sends decisions to held requests. A client that has disconnected returns its permit when it drops the receiver,
+    /// see `HeldRequest`.
     pub(super) fn deliver(&mut self, dequeued: Vec<Dequeued>) {
         for Dequeued { ticket, decision, ahead } in dequeued {
             let Some(held) = self.held.remove(&ticket) else { continue };

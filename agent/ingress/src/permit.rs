@@ -67,7 +67,8 @@ impl RequestPermit {
         }
     }
 
-    /// Notes that the replica has begun its response, or has accepted a TCP connection. Without `kind`, the result follows later.
+    /// Notes that the replica has begun its response, or has accepted a TCP connection. Without `kind`, the result
+    /// follows later.
     pub(crate) fn response_began(&self, kind: Option<ResultKind>) {
         if self.request.is_some() && self.counted.get() && !self.has_response.replace(true) {
             let is_server_error = kind == Some(ResultKind::Failure);

@@ -1,4 +1,5 @@
-//! The results of requests, and the one test that decides whether a replica or a revision does clearly worse than another.
+//! The results of requests, and the one test that decides whether a replica or a revision does clearly worse than
+//! another.
 //!
 //! The test is a sequential likelihood ratio test (CUSUM). `docs/design/errors.md` explains its numbers.
 
@@ -62,14 +63,25 @@ impl ReplicaOutcomes {
 
 /// The results of about the latest hundred requests, however old they are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LatestOutcomes(OutcomeCounts);
+pub struct LatestOutcomes {
+    counts: OutcomeCounts,
+    /// The failure rate of about the latest `QUICK_REQUESTS`, in permille. Without it, a fault that hits all replicas
+    /// would count against each one until the others' rates had caught up.
+    quick_permille: u64,
+}
 
 /// With more requests than this, all counts are halved.
 const MAX_LATEST_REQUESTS: u64 = 128;
+const QUICK_REQUESTS: u64 = 16;
 
 impl LatestOutcomes {
     pub fn add(&mut self, more: OutcomeCounts) {
-        let counts = &mut self.0;
+        let Some(rate) = more.failed.saturating_mul(1_000).checked_div(more.requests) else { return };
+        let weight = more.requests.min(QUICK_REQUESTS);
+        self.quick_permille =
+            (self.quick_permille * (QUICK_REQUESTS - weight) + rate.min(1_000) * weight) / QUICK_REQUESTS;
+
+        let counts = &mut self.counts;
         counts.add(more);
         while counts.requests > MAX_LATEST_REQUESTS {
             counts.requests /= 2;
@@ -79,19 +91,21 @@ impl LatestOutcomes {
     }
 
     pub fn counts(self) -> OutcomeCounts {
-        self.0
+        self.counts
     }
 
-    /// Returns the probability that the next request fails. A few successes do not show that it is low, and it is never below 1 %.
+    /// Returns the probability that the next request fails. A few successes do not show that it is low, and it is never
+    /// below 1 %.
     pub fn failure_probability(self) -> Permille {
-        let OutcomeCounts { requests, failed, .. } = self.0;
-        let permille = (1_000 * failed.min(requests) + 250) / (requests + 1);
+        let OutcomeCounts { requests, failed, .. } = self.counts;
+        let permille = ((1_000 * failed.min(requests) + 250) / (requests + 1)).max(self.quick_permille);
         Permille(u32::try_from(permille).unwrap_or(1_000).clamp(10, 1_000))
     }
 }
 
-/// How many times likelier the latest results are if a replica fails a quarter of the requests that the others answer, than if it
-/// fails like the others. Good results lower it only to 1, so that a long good history does not hide a new fault.
+/// How many times likelier the latest results are if a replica fails a quarter of the requests that the others answer,
+/// than if it fails like the others. Good results lower it only to 1, so that a long good history does not hide a new
+/// fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ErrorEvidence(u64);
 

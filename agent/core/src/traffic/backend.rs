@@ -198,7 +198,8 @@ impl Backend {
         self.is_in_rotation() && self.is_released()
     }
 
-    /// Tells whether it gets a request in its turn, however busy it is. A replica that hangs stays busy, and would never be judged.
+    /// Tells whether it gets a request in its turn, however busy it is. A replica that hangs stays busy, and would
+    /// never be judged.
     pub(super) fn needs_test(&self) -> bool {
         self.health.is_retest_due
             || (self.is_canary && self.first_answer.is_none() && self.own_requests < TEST_REQUESTS)

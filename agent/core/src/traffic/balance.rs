@@ -9,7 +9,8 @@ use crate::units::{Millis, Timestamp};
 struct Rank {
     /// It is tried only when no other replica accepts the request.
     is_unreachable: bool,
-    /// A replica that fails at once is always the least busy. After a failure it therefore waits until the others have had their turn.
+    /// A replica that fails at once is always the least busy. After a failure it therefore waits until the others have
+    /// had their turn.
     is_ahead_of_turn: bool,
     /// Surplus replicas get requests last, so that they become idle and can be stopped.
     surplus: bool,

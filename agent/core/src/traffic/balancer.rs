@@ -47,8 +47,10 @@ pub struct AppBalancer {
     /// When each app last called this one. See `Demand::callers`.
     callers: BTreeMap<AppId, Timestamp>,
     tickets: u64,
-    /// Number of requests that were sent to replicas.
+    /// Number of requests for which a replica was chosen. Those of sticky sessions have no choice.
     forwarded: u64,
+    /// A canary has failed a request, and the previous revision has got none since.
+    needs_control: bool,
     /// Requests of this ingress's own clients that are in replicas now.
     in_replicas: u32,
     meter: RequestMeter,

@@ -5,7 +5,8 @@
 //! `eligibility` excludes replicas of other apps, and those with outdated data. `sharing` keeps held requests for replicas that are
 //! about to be ready, and `meter` measures times for the autoscaler, without the waits that `inner_queue` estimates.
 //! `combined` sums up the demand at the ingress processes of one node. `wake` chooses a standby replica when no awake one accepts a request.
-//! `outliers` ejects replicas that fail more than their siblings, and `affinity` keeps sticky sessions and the shares of a canary.
+//! `outliers` ejects replicas that fail more than their siblings, and `affinity` keeps sticky sessions and the shares
+//! of a canary.
 //!
 //! ```text
 //!   arrive ──▶ Forward(replica) ─────────────────────▶ done(replica)

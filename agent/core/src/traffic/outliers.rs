@@ -1,7 +1,7 @@
 //! Finds the replicas that do clearly worse than their siblings.
 //!
-//! A failure alone says nothing about a replica: its request or its database may be the cause. It becomes evidence when a sibling has
-//! succeeded with a request that was sent later, and has not failed meanwhile.
+//! A failure alone says nothing about a replica: its request or its database may be the cause. It becomes evidence when
+//! a sibling has succeeded with a request that was sent later, and has not failed meanwhile.
 //!
 //! ```text
 //!   in service ──▶ conclusive evidence ──▶ ejected: gets one probe after 1, 2, 4 … 32 s ──▶ needs replacement
@@ -21,26 +21,26 @@ const FIRST_PAUSE: Millis = Millis(1_000);
 const MAX_DOUBLINGS: u32 = 5;
 /// Failures that may wait for a sibling's success. Older ones are dropped.
 const MAX_UNCOMPARED: usize = 64;
-/// Requests whose failure is remembered.
-const REMEMBERED_FAILURES: usize = 256;
+/// Paths whose failure is remembered.
+const REMEMBERED_PATHS: usize = 256;
 
 pub(super) fn pause(earlier_pauses: u32) -> Millis {
     Millis(FIRST_PAUSE.0 << earlier_pauses.min(MAX_DOUBLINGS))
 }
 
-/// Equal for requests that a client would send to repeat one that failed.
+/// Tells whether a request repeats an earlier one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestKey {
-    hash: u32,
-    is_in_session: bool,
+    /// Of the path. The query is left out, because it often differs in each repeat.
+    path: u32,
+    session: Option<u32>,
 }
 
 impl RequestKey {
-    /// `session` is the value of the sticky cookie or header field. The query is left out, because it often differs in each repeat.
+    /// `session` is the value of the sticky cookie or header field.
     pub fn new(target: &str, session: Option<&str>) -> Self {
-        let path = target.bytes().take_while(|byte| *byte != b'?');
-        let hash = hash_bytes(path.chain(session.unwrap_or_default().bytes()));
-        Self { hash: (hash >> 32) as u32, is_in_session: session.is_some() }
+        let path = hash_bytes(target.bytes().take_while(|byte| *byte != b'?'));
+        Self { path: path as u32, session: session.map(|session| hash_bytes(session.bytes()) as u32) }
     }
 }
 
@@ -56,21 +56,26 @@ pub(super) fn mix(value: u64) -> u64 {
     value ^ (value >> 31)
 }
 
-/// The requests whose latest result was a failure, on any replica. Empty until the first failure.
+/// The paths whose latest result was a failure, on any replica. Empty until the first failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct FailingRequests(Vec<Option<RequestKey>>);
+pub(super) struct FailingPaths(Vec<Option<u32>>);
 
-impl FailingRequests {
-    /// Returns false for the repeat of a request that has not succeeded since it failed.
-    pub(super) fn insert(&mut self, key: RequestKey) -> bool {
-        self.0.resize(REMEMBERED_FAILURES, None);
-        self.0[key.hash as usize % REMEMBERED_FAILURES].replace(key) != Some(key)
+impl FailingPaths {
+    /// Returns whether the failure only repeats an earlier one, and so says nothing new about its replica.
+    ///
+    /// A session stays on one replica, so no sibling can try its requests. Only the failure of another session is news
+    /// then.
+    pub(super) fn is_repeat(&mut self, key: RequestKey, health: &mut ReplicaHealth) -> bool {
+        if let Some(session) = key.session {
+            return health.failed_session.replace(session) == Some(session);
+        }
+        self.0.resize(REMEMBERED_PATHS, None);
+        self.0[key.path as usize % REMEMBERED_PATHS].replace(key.path) == Some(key.path)
     }
 
-    /// A session stays on one replica, so its success does not show that a sibling would have answered its failed request.
     pub(super) fn note_success(&mut self, key: RequestKey) {
-        if let Some(slot) = self.0.get_mut(key.hash as usize % REMEMBERED_FAILURES) {
-            slot.take_if(|failing| *failing == key && !key.is_in_session);
+        if let Some(slot) = self.0.get_mut(key.path as usize % REMEMBERED_PATHS) {
+            slot.take_if(|failing| *failing == key.path);
         }
     }
 }
@@ -93,6 +98,8 @@ pub(super) struct ReplicaHealth {
     uncompared: VecDeque<UncomparedFailure>,
     /// Its latest failure that was no repeat.
     failed_at: Option<Timestamp>,
+    /// The sticky session that has last had a failure.
+    failed_session: Option<u32>,
     /// Its latest result was a failure.
     pub(super) has_just_failed: bool,
     /// It has got no request since that failure.

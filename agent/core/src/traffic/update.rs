@@ -33,7 +33,8 @@ pub enum Owner {
     Remote(String),
 }
 
-/// A replica as the leader reports it. For replicas of this node, all but `surplus` and `is_canary` comes from the agent's own report.
+/// A replica as the leader reports it. For replicas of this node, all but `surplus` and `is_canary` comes from the
+/// agent's own report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoutedReplica {
     pub replica: ReplicaId,

@@ -29,7 +29,8 @@ use crate::tunnel::tunnel;
 /// Time that a client has in addition to the replica's, to read a response or to send a body.
 const CLIENT_EXTRA_TIME: Duration = Duration::from_secs(60);
 
-/// A client that gives up looks like one that only ends its sending direction. The latter does so right after its request.
+/// A client that gives up looks like one that only ends its sending direction. The latter does so right after its
+/// request.
 pub(super) const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(250);
 
 /// Most headers fit into this capacity.
@@ -294,7 +295,8 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
 
     /// Sends the rest of the request, and tells the replica when the client leaves. An error ends the exchange.
     ///
-    /// Otherwise the request stays counted until the replica answers, closes or times out, because it may still work on it.
+    /// Otherwise the request stays counted until the replica answers, closes or times out, because it may still work on
+    /// it.
     async fn send_request(
         &mut self,
         inbound: &mut PooledBuffer,

@@ -1,10 +1,12 @@
-//! Finds the result of a gRPC call. Its HTTP status is always 200, and `grpc-status` is in the header or in the trailers.
+//! Finds the result of a gRPC call. Its HTTP status is always 200, and `grpc-status` is in the header or in the
+//! trailers.
 
 use bellows_agent_core::traffic::ResultKind;
 
 use super::framing::BodyFraming;
 
-/// UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS. OpenTelemetry counts the same codes as a server's errors.
+/// UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS. OpenTelemetry counts the same codes
+/// as a server's errors.
 const SERVER_ERRORS: [&[u8]; 6] = [b"2", b"4", b"12", b"13", b"14", b"15"];
 
 /// Returns `None` if these header or trailer lines have no `grpc-status`.

@@ -21,7 +21,8 @@ use crate::worker::IngressWorker;
 const MAX_RESET_STREAMS: usize = 64;
 /// Cancelled requests that may wait to be accepted. A client may cancel all requests of a page or of a batch at once.
 const MAX_PENDING_CANCELLED: usize = 4096;
-/// A cancelled request no longer counts against `MAX_STREAMS`, but its replica may work on. With this many, new requests are refused.
+/// A cancelled request no longer counts against `MAX_STREAMS`, but its replica may work on. With this many, new
+/// requests are refused.
 const MAX_ABANDONED: usize = 4 * MAX_STREAMS as usize;
 /// A connection that cancels more requests than this within the period, before any response, is closed ("rapid reset" attack).
 const MAX_CANCELLED: u32 = 5_000;

@@ -179,7 +179,8 @@ impl ByteStream for Rc<UpstreamH2Stream> {
     }
 
     fn poll_close(&self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The text of a request contains its end, so this means that the client has left. HTTP/2 can tell that only by a reset.
+        // The text of a request contains its end, so this means that the client has left. HTTP/2 can tell that only by
+        // a reset.
         self.close(CloseMode::Both);
         Poll::Ready(Ok(()))
     }

@@ -19,7 +19,7 @@ impl AppBalancer {
         let (limit, tried) = (self.policy.limit, &request.tried);
         let choose = || self.choose(now, lane, limit, tried).or_else(|| self.choose_standby(now, lane, limit, tried));
         if let Some(replica) = may_forward.then(choose).flatten() {
-            request.ahead = self.forward(now, replica);
+            request.ahead = self.forward(now, replica, lane);
             return RequestDecision::Forward(replica);
         }
         request.tried.clear();
@@ -51,7 +51,7 @@ impl AppBalancer {
             let lane = self.lane_of(now, request.affinity, request.since);
             if let Some(replica) = self.choose_for_held(now, request, lane, limit) {
                 self.queue.remove(ticket);
-                let ahead = self.forward(now, replica);
+                let ahead = self.forward(now, replica, lane);
                 dequeued.push(Dequeued { ticket, decision: RequestDecision::Forward(replica), ahead });
             } else if lane == request.lane {
                 continue;
@@ -63,8 +63,8 @@ impl AppBalancer {
         dequeued
     }
 
-    /// An overdue request takes any awake replica: neither a session nor a share is worth a refusal. It wakes no replica, because it could
-    /// alternate for ever between two that do not wake.
+    /// An overdue request takes any awake replica: neither a session nor a share is worth a refusal. It wakes no
+    /// replica, because it could alternate for ever between two that do not wake.
     fn choose_for_held(
         &self,
         now: Timestamp,
@@ -96,14 +96,17 @@ impl AppBalancer {
     }
 
     /// Counts a request in a replica. Returns how many it has had before.
-    fn forward(&mut self, now: Timestamp, replica: ReplicaId) -> u32 {
-        self.forwarded += 1;
+    fn forward(&mut self, now: Timestamp, replica: ReplicaId, lane: Lane) -> u32 {
         self.in_replicas += 1;
         let Some(backend) = self.backends.get_mut(&replica) else { return 0 };
         let ahead = backend.own_requests;
         self.requests_wake |= backend.begin_wake(now);
         backend.request_sent(now);
-        backend.last_chosen = self.forwarded;
+        self.needs_control &= backend.is_canary;
+        if lane != Lane::Replica(replica) {
+            self.forwarded += 1;
+            backend.last_chosen = self.forwarded;
+        }
         ahead
     }
 }

@@ -1,5 +1,7 @@
 //! Decides which replicas may take a request: the one of its sticky session, those of one revision, or all.
 
+use bellows_types::Permille;
+
 use super::AppBalancer;
 use crate::ids::ReplicaId;
 use crate::traffic::affinity::{Lane, RequestAffinity, StickySession, weight};
@@ -20,6 +22,15 @@ impl AppBalancer {
         let paused = self.paused(now);
         let is_usable =
             |backend: &Backend| backend.serves() && !backend.is_unreachable(now) && !paused.contains(&backend.replica);
+        // Established sessions would never reach a test replica. The rollout that follows its test moves them all
+        // anyway.
+        let is_untested = |backend: &&Backend| backend.is_canary && backend.needs_test() && is_usable(backend);
+        if affinity.is_sample
+            && self.policy.canary_share.is_none()
+            && let Some(backend) = self.backends.values().find(is_untested)
+        {
+            return Lane::Replica(backend.replica);
+        }
         match affinity.session {
             None => self.lane_by_share(affinity.draw, is_usable),
             Some(StickySession::Replica(id)) if self.backends.get(&id).is_some_and(is_usable) => Lane::Replica(id),
@@ -84,6 +95,12 @@ impl AppBalancer {
     /// A request waits for a revision whose first replica is starting, but not for one whose replicas fail.
     fn lane_by_share(&self, draw: u32, is_usable: impl Fn(&Backend) -> bool) -> Lane {
         let Some(share) = self.policy.canary_share else { return Lane::Any };
+        // At a share of 100 %, only this shows whether the previous revision would fail too. One at a time does not
+        // overload it.
+        let is_idle_control = |backend: &Backend| !backend.is_canary && backend.own_requests == 0 && is_usable(backend);
+        if self.needs_control && share >= Permille(1_000) && self.backends.values().any(is_idle_control) {
+            return Lane::Revision { is_canary: false };
+        }
         let is_canary = draw < share.0;
         let drawn = Lane::Revision { is_canary };
         let other = Lane::Revision { is_canary: !is_canary };
@@ -92,7 +109,8 @@ impl AppBalancer {
         if !can_serve(drawn) && has_failed() && can_serve(other) { other } else { drawn }
     }
 
-    /// The first request for an app makes this node subscribe to its replicas. Another node can also learn of a new replica sooner.
+    /// The first request for an app makes this node subscribe to its replicas. Another node can also learn of a new
+    /// replica sooner.
     fn may_lack_route(&self, session: StickySession, since: Timestamp) -> bool {
         if !self.has_report {
             return self.unreported_since.is_some_and(|first_request| since < first_request + ROUTE_WAIT);

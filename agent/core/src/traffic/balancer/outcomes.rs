@@ -6,11 +6,11 @@ use bellows_types::outcomes::{OutcomeCounts, ReplicaOutcomes};
 
 use super::AppBalancer;
 use crate::ids::ReplicaId;
-use crate::traffic::outliers::{FailingRequests, RequestKey, SiblingSuccess};
+use crate::traffic::outliers::{FailingPaths, RequestKey, SiblingSuccess};
 use crate::units::{Millis, Timestamp};
 
 /// A client that leaves sooner has not waited for the replica.
-const SHORTEST_PATIENCE: Millis = Millis(1_000);
+const SHORTEST_PATIENCE: Millis = Millis(100);
 /// The same, as a multiple of the app's usual time for an answer.
 const USUAL_TIMES_OF_PATIENCE: u64 = 4;
 
@@ -34,7 +34,7 @@ pub enum ResultKind {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct OutlierDetector {
-    failing_requests: FailingRequests,
+    failing_paths: FailingPaths,
     /// Replicas with failures that wait for a sibling's success.
     suspects: BTreeSet<ReplicaId>,
     /// Replicas with conclusive evidence.
@@ -73,15 +73,16 @@ impl AppBalancer {
         let is_failure = kind != ResultKind::Success;
         backend.health.has_just_failed = is_failure;
         backend.health.is_retest_due = is_failure;
+        self.needs_control |= is_failure && backend.is_canary;
         let report = self.detector.report_of(replica);
         report.counts.add(OutcomeCounts { requests: 1, failed: is_failure.into(), total_ms: took.0 });
 
         if !is_failure {
             let success = backend.health.note_success(sent_at, report);
             self.detector.set_outlier(replica, backend.health.is_outlier());
-            self.detector.failing_requests.note_success(key);
+            self.detector.failing_paths.note_success(key);
             self.compare_suspects(now, replica, success);
-        } else if self.detector.failing_requests.insert(key) {
+        } else if !self.detector.failing_paths.is_repeat(key, &mut backend.health) {
             backend.health.note_failure(now, true);
             self.detector.suspects.insert(replica);
         }

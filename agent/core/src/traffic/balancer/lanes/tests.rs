@@ -1,5 +1,3 @@
-use bellows_types::Permille;
-
 use super::super::tests::{at, forwarded_to, id, policy, remote};
 use super::super::{Dequeued, RequestDecision, RequestOutcome};
 use super::*;
@@ -83,8 +81,8 @@ fn the_shares_hold_when_one_revision_is_ready_before_the_other() {
     let mut app = AppBalancer::default();
     report(&mut app, &quarter(), Vec::new());
     (0..100).for_each(|_| assert_eq!(forwarded_to(&mut app, 0), None));
-    assert_eq!(report(&mut app, &quarter(), vec![remote(1)]), [1; 75]);
-    assert_eq!(report(&mut app, &quarter(), vec![remote(1), canary(2)]), [2; 25]);
+    assert_eq!(report(&mut app, &quarter(), vec![remote(1)]), [1; 74]);
+    assert_eq!(report(&mut app, &quarter(), vec![remote(1), canary(2)]), [2; 26]);
 }
 
 #[test]
@@ -92,4 +90,11 @@ fn the_share_of_a_canary_that_fails_goes_to_the_previous_revision() {
     let mut app = AppBalancer::default();
     report(&mut app, &quarter(), vec![remote(1), RoutedReplica { ready: false, ..canary(2) }]);
     (0..20).for_each(|_| assert_eq!(forwarded_to(&mut app, 0), Some(1)));
+}
+
+#[test]
+fn a_test_replica_gets_a_few_requests_of_established_sessions() {
+    let mut app = AppBalancer::default();
+    report(&mut app, &TrafficPolicy::default(), vec![remote(1), canary(2)]);
+    assert_eq!((0..100).filter(|_| with_cookie(&mut app, 0, 1) == Some(2)).count(), 3);
 }

@@ -4,12 +4,13 @@ use super::*;
 use crate::traffic::{StickySession, TrafficPolicy};
 use crate::units::Bytes;
 
-/// Sends a request that ends at once, and returns its replica. `fails` gets the replica.
+/// Sends a request that ends at once, and returns its replica. `fails` gets the replica. A session's last digit is its
+/// replica.
 fn send(app: &mut AppBalancer, ms: u64, page: &str, session: Option<u64>, fails: impl Fn(u64) -> bool) -> u64 {
-    let sticky = session.map(|replica| StickySession::Replica(id(replica)));
+    let sticky = session.map(|replica| StickySession::Replica(id(replica % 10)));
     let RequestDecision::Forward(replica) = app.arrive_in(at(ms), Bytes(0), sticky).1 else { panic!("it is held") };
     let kind = if fails(replica.counter) { ResultKind::Failure } else { ResultKind::Success };
-    let key = RequestKey::new(page, session.map(|_| "session"));
+    let key = RequestKey::new(page, session.map(|session| session.to_string()).as_deref());
     app.record(at(ms), RequestResult { replica, key, sent_at: at(ms), kind });
     app.done(at(ms), replica, RequestOutcome::Answered);
     replica.counter
@@ -22,6 +23,8 @@ fn ejected(app: &AppBalancer) -> Vec<u64> {
 /// Returns an app whose replicas have each answered a hundred requests.
 fn used_app(replicas: u64) -> AppBalancer {
     let mut app = app(TrafficPolicy::default(), replicas);
+    // The leader has named them, so no session waits for its route.
+    app.newest_routed = id(replicas);
     (0..100 * replicas).for_each(|_| assert!(send(&mut app, 0, "/", None, |_| false) > 0));
     app
 }
@@ -57,9 +60,9 @@ fn failures_that_are_not_a_replicas_fault_eject_nothing() {
             send(app, ms, "/", None, |_| false);
             send(app, ms, &format!("/broken?try={ms}"), None, |_| true);
         }),
-        ("a session repeats a URL that works for others", |app, ms| {
-            send(app, ms, "/profile", Some(1), |_| true);
-            send(app, ms, "/profile", Some(2), |_| false);
+        ("a session fails with URLs that work for others", |app, ms| {
+            send(app, ms, &format!("/order/{ms}"), Some(1), |_| true);
+            send(app, ms, &format!("/order/{ms}"), Some(2), |_| false);
         }),
         ("all fail a fifth", |app, ms| {
             send(app, ms, &ms.to_string(), None, |_| crate::traffic::outliers::mix(ms).is_multiple_of(5));
@@ -124,4 +127,13 @@ fn an_unreachable_replica_is_avoided_for_longer_each_time() {
     refuse(&mut app, 4_000);
     app.remove_local(id(2));
     assert_eq!(forwarded_to(&mut app, 4_010), Some(1), "it is the only one");
+}
+
+#[test]
+fn two_sessions_are_enough_to_leave_a_failing_replica() {
+    let mut app = used_app(2);
+    let sessions = [1, 2, 12].into_iter().cycle();
+    let failed =
+        (1..500).zip(sessions).filter(|(ms, one)| send(&mut app, *ms, "/graphql", Some(*one), |n| n == 2) == 2);
+    assert_eq!(failed.count(), 6);
 }
