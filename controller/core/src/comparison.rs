@@ -1,8 +1,11 @@
-//! Compares a new revision with the previous one by the results of their requests, and divides the requests of a canary.
+//! Compares a new revision with the previous one by the results of their requests, and divides the requests of a
+//! canary.
 //!
 //! The planner acts on these answers, and the views show them.
 
 use bellows_types::app::CanaryStep;
+use bellows_types::outcomes::OutcomeCounts;
+use bellows_types::reason::count;
 use bellows_types::{Millis, Permille};
 
 use crate::context::ClusterView;
@@ -10,11 +13,15 @@ use crate::model::App;
 use crate::model::rollout::RolloutPhase;
 use crate::state::app::AppStatus;
 use crate::state::outcomes::RECENT_PERIOD;
+use crate::state::release_check::ReleaseCheck;
 
 /// A new revision without canary steps gets requests for at least this long before it replaces the previous one.
 pub const COMPARE_FOR: Millis = Millis(4_000);
-/// A revision hangs if it has this many requests, and answers none while the previous revision would answer this many in turn.
-const HANGING_REQUESTS: u32 = 3;
+/// A revision does not work if it has had this many requests, and has answered none.
+const UNANSWERED_REQUESTS: u32 = 3;
+/// Values of [`lasting_excess`]: 4.5 and 3 standard deviations.
+const CONCLUSIVE_EXCESS: u128 = 20;
+const SUSPICIOUS_EXCESS: u128 = 9;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ComparisonResult {
@@ -35,46 +42,57 @@ impl ClusterView<'_> {
     }
 
     pub fn compare_revisions(&self, declared: &App) -> ComparisonResult {
-        let Some((good, status)) = declared.fallback().zip(self.state.apps.get(&declared.id)) else {
+        let status = self.state.apps.get(&declared.id).filter(|_| !declared.current.spec.release.ignores_errors);
+        let Some((status, previous)) = status.and_then(|status| Some((status, status.release.previous?))) else {
             return ComparisonResult::NotWorse;
         };
-        if declared.current.spec.release.ignores_errors {
-            return ComparisonResult::NotWorse;
-        }
-        let (check, number) = (&status.release, declared.current.number);
-        let previous = || match status.outcomes.of_good_revision.counts().failed_percent() {
-            Some(percent) => format!("revision {} failed {percent} %", good.number),
-            None => format!("revision {} has had no requests", good.number),
+        let (check, baseline) = (&status.release, status.outcomes.of_good_revision);
+        let worse = |new: OutcomeCounts, old: OutcomeCounts| {
+            let new = match new.failed_percent() {
+                Some(percent) => {
+                    format!("failed {percent} % of its latest {}", count(new.requests, "request", "requests"))
+                }
+                None => format!("answered no request within {RECENT_PERIOD}"),
+            };
+            let old =
+                old.failed_percent().map_or("has had no requests".to_owned(), |percent| format!("failed {percent} %"));
+            ComparisonResult::Worse(format!(
+                "revision {} {new}, and revision {previous} {old}",
+                declared.current.number
+            ))
         };
 
         // Without further failures, old ones must not hold a rollout for ever.
         let has_failed_lately = check.failed_at.is_some_and(|at| self.now < at + RECENT_PERIOD);
+        let excess = lasting_excess(check);
         if has_failed_lately && check.evidence.is_conclusive() {
-            let latest = check.latest.counts();
-            return ComparisonResult::Worse(format!(
-                "revision {number} failed {} % of its latest {} requests, and {}",
-                latest.failed_percent().unwrap_or(0),
-                latest.requests,
-                previous()
-            ));
+            return worse(check.latest.counts(), baseline.counts());
         }
-        let waiting = self.unanswered_requests(declared, status);
-        let has_waited = check.compared_since.is_some_and(|since| self.now >= since + RECENT_PERIOD);
-        if has_waited && waiting >= HANGING_REQUESTS.min(declared.current.spec.traffic.limit.unwrap_or(u32::MAX)) {
-            let text = format!("revision {number} answered no request within {RECENT_PERIOD}, and {}", previous());
-            return ComparisonResult::Worse(text);
+        if has_failed_lately && excess >= CONCLUSIVE_EXCESS {
+            return worse(check.totals, check.of_previous);
         }
-        if (has_failed_lately && check.evidence.is_suspicious()) || (waiting > 0 && !has_waited) {
-            return ComparisonResult::Undecided;
+        let is_suspicious = has_failed_lately && (check.evidence.is_suspicious() || excess >= SUSPICIOUS_EXCESS);
+        let needs_success =
+            check.totals.requests == check.totals.failed && baseline.failure_probability() < Permille(500);
+        let Some(since) = check.compared_since.filter(|_| needs_success) else {
+            return if is_suspicious { ComparisonResult::Undecided } else { ComparisonResult::NotWorse };
+        };
+
+        // It has answered nothing, while the previous revision mostly works.
+        let has_waited = self.now >= since + RECENT_PERIOD;
+        let (failed, waiting) = (check.totals.failed, self.overdue_requests(declared, status));
+        let enough = UNANSWERED_REQUESTS.min(declared.current.spec.traffic.limit.unwrap_or(u32::MAX));
+        if has_waited && (waiting >= enough || failed.saturating_add(waiting.into()) >= UNANSWERED_REQUESTS.into()) {
+            return worse(check.totals, baseline.counts());
         }
-        ComparisonResult::NotWorse
+        let is_request_expected = status.outcomes.expected_until(COMPARE_FOR).is_some_and(|until| self.now < until);
+        let may_come = !has_waited && (waiting > 0 || (is_request_expected && is_quick(status)));
+        if failed > 0 || may_come { ComparisonResult::Undecided } else { ComparisonResult::NotWorse }
     }
 
-    /// Returns the requests in the newest revision, if it has answered none although the app's answers are quick.
-    fn unanswered_requests(&self, declared: &App, status: &AppStatus) -> u32 {
-        let usual = status.outcomes.of_good_revision.counts().mean_time();
-        let is_quick = usual.is_some_and(|usual| usual.0.saturating_mul(HANGING_REQUESTS.into()) < RECENT_PERIOD.0);
-        if status.release.has_answered || status.release.compared_since.is_none() || !is_quick {
+    /// Returns the requests in the newest revision, unless the app's requests are too long to wait for.
+    fn overdue_requests(&self, declared: &App, status: &AppStatus) -> u32 {
+        if !is_quick(status) {
             return 0;
         }
         let newest = self.replicas_of(declared.id).filter(|(_, replica)| declared.current.runs_like(replica.revision));
@@ -82,9 +100,14 @@ impl ClusterView<'_> {
     }
 
     /// Returns whether the newest revision has had requests for less than [`COMPARE_FOR`].
-    pub fn is_comparison_young(&self, declared: &App) -> bool {
+    fn is_comparison_young(&self, declared: &App) -> bool {
         let since = self.state.apps.get(&declared.id).and_then(|status| status.release.compared_since);
         since.is_some_and(|since| self.now < since + COMPARE_FOR) && !declared.current.spec.release.ignores_errors
+    }
+
+    /// Returns whether the newest revision has been compared for long enough, and has not done worse.
+    pub fn has_passed_comparison(&self, declared: &App) -> bool {
+        !self.is_comparison_young(declared) && self.compare_revisions(declared) == ComparisonResult::NotWorse
     }
 
     fn canary_step(&self, declared: &App) -> Option<CanaryStep> {
@@ -99,7 +122,8 @@ impl ClusterView<'_> {
         self.canary_step(declared).map_or(1, |step| part_of(self.wanted(declared.id), step.share))
     }
 
-    /// Returns how many replicas the serving revision should have. It shrinks only as far as canaries are ready, and keeps one replica.
+    /// Returns how many replicas the serving revision should have. It shrinks only as far as canaries are ready, and
+    /// keeps one replica.
     pub fn wanted_serving(&self, declared: &App) -> u32 {
         let wanted = self.wanted(declared.id);
         let Some(step) = self.canary_step(declared) else { return wanted };
@@ -110,7 +134,8 @@ impl ClusterView<'_> {
         for_share.max(for_missing_canaries).max(until_canaries_are_ready).max(wanted.min(1))
     }
 
-    /// Returns the share that ingresses send to the canaries. It is the step's share, as far as ready canaries can take it.
+    /// Returns the share that ingresses send to the canaries. It is the step's share, as far as ready canaries can take
+    /// it.
     pub fn routed_canary_share(&self, declared: &App) -> Option<Permille> {
         let share = self.canary_step(declared)?.share;
         let status = self.state.apps.get(&declared.id)?;
@@ -124,11 +149,36 @@ impl ClusterView<'_> {
         // While both revisions lack replicas, the previous one cannot take more than its share either.
         let wanted = self.wanted(declared.id).max(1);
         let replicas = counts.canary_ready.max(wanted.saturating_sub(counts.current_ready + counts.outdated_ready));
-        // One starting canary counts too. Otherwise the share would dip each time that the app grows, because the counts are rounded.
+        // One starting canary counts too. Otherwise the share would dip each time that the app grows, because the
+        // counts are rounded.
         let replicas = replicas + u32::from(counts.canary > counts.canary_ready);
         let capacity = (1_000 * u64::from(replicas)).div_ceil(wanted.into());
         Some(Permille(u32::try_from(capacity).map_or(share.0, |capacity| capacity.min(share.0))))
     }
+}
+
+fn is_quick(status: &AppStatus) -> bool {
+    let usual = status.outcomes.of_good_revision.counts().mean_time();
+    usual.is_some_and(|usual| usual.0.saturating_mul(UNANSWERED_REQUESTS.into()) < RECENT_PERIOD.0)
+}
+
+/// Returns the chi-squared statistic of all failures of both revisions. Over many requests it finds rates that
+/// `ErrorEvidence` ignores.
+///
+/// It is 0 unless the new revision has ten failures, and its rate is one percentage point above twice that of the
+/// previous revision.
+fn lasting_excess(check: &ReleaseCheck) -> u128 {
+    // This keeps the products below in range.
+    let scale = 1 + check.totals.requests.max(check.of_previous.requests) / 1_000_000;
+    let scaled = |failed: u64, all: u64| (u128::from(failed.min(all) / scale), u128::from(all / scale));
+    let (new_failed, new) = scaled(check.compared_failures, check.totals.requests);
+    let (old_failed, old) = scaled(check.of_previous.failed, check.of_previous.requests);
+    if new_failed < 10 || 100 * new_failed * old <= (200 * old_failed + old) * new {
+        return 0;
+    }
+    let (failed, all) = (new_failed + old_failed, new + old);
+    let difference = new_failed * old - old_failed * new;
+    (all * difference * difference).checked_div(new * old * failed * (all - failed)).unwrap_or(0)
 }
 
 /// Rounds up.

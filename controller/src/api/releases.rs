@@ -8,6 +8,7 @@ use bellows_core::input::{AppRequest, Request};
 use bellows_core::model::App;
 use bellows_core::model::command::Outcome;
 use bellows_core::model::grant::AccessTarget;
+use bellows_core::model::rollout::RolloutPhase;
 use bellows_proto::operator::{
     AppChanged, AppRevision, AppToApply, ApplyAppsRequest, ApplyAppsResponse, ApplyRequest, ListRevisionsResponse,
     PromoteRequest, PrunedApp, RestartReplicaResponse, ReviseRequest,
@@ -231,7 +232,8 @@ pub(super) fn revisions(app: &App, stays: Option<bellows_types::RevisionNumber>)
         by: one.by.clone(),
         serving: one.number == serving,
         worked: one.proven,
-        waiting: stays.is_some() && one.number == app.current.number,
+        waiting: (stays.is_some() || app.rollout == RolloutPhase::Deferred) && one.number == app.current.number,
+        stopped: matches!(app.rollout, RolloutPhase::Stopped(_)) && one.number == app.current.number,
         spec: Some((&*one.spec).into()),
     });
     ListRevisionsResponse { revisions: revisions.collect(), generation: app.generation.0, wanted: app.wanted }

@@ -57,6 +57,10 @@ impl RequestProblems<'_> {
         let HighErrors { errors, percent } = self.counters?.recent.high_errors(Instant::now())?;
         let cause = format!("{percent} % of its responses have status 5xx ({errors} in the last minute)");
         let name = self.name;
+        if let Some(id) = self.core.view().ejected_replica(self.app.id) {
+            let next_step = format!("read `bellows logs {name}`; the replica is replaced if it does not recover");
+            return Some((format!("{cause}. Replica {id} was ejected for its errors"), next_step));
+        }
         Some(match self.core.view().latest_refusal(self.app.id, REFUSAL_SHOWN_FOR) {
             Some(why) => (
                 format!("{cause}. The ingress has refused requests: {why}"),

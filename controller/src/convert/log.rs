@@ -30,7 +30,7 @@ use super::mounts::{file_from_log, file_to_log, volume_from_log, volume_to_log, 
 use super::node_ports::{recorded_ports_from_log, recorded_ports_to_log};
 use super::operations::{start_from_log, start_to_log, step_from_log, step_to_log};
 use super::rejection::{refusal_from_log, refusal_to_log};
-use super::rollouts::{phase_from_log, phase_to_log};
+use super::rollouts::{rollout_from_log, rollout_to_log};
 use super::runs::{run_change_from_log, run_change_to_log};
 
 pub(crate) fn command_to_log(command: &Command) -> wire::Command {
@@ -61,9 +61,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         }
         Change::RemoveApp { tenant, name, expected } => Wire::RemoveApp(removal_to_log(tenant, name, *expected)),
         Change::RecordWanted { wanted } => Wire::RecordWanted(wanted_to_log(wanted)),
-        Change::SetRollout { app, revision, phase } => {
-            Wire::SetRollout(wire::SetRollout { app: app.0, revision: revision.0, phase: phase_to_log(phase) })
-        }
+        Change::SetRollout { app, revision, phase } => Wire::SetRollout(rollout_to_log(*app, *revision, phase)),
         Change::RecordGood { app, revision } => Wire::RecordGood(wire::RecordGood { app: app.0, revision: revision.0 }),
         Change::RollBack { app, revision } => Wire::RollBack(wire::RollBack { app: app.0, revision: revision.0 }),
         Change::JoinNode { name, machine, labels } => {
@@ -156,12 +154,14 @@ fn removal_from_log(wire::RemoveApp { tenant, name, expected_generation }: wire:
     Change::RemoveApp { tenant, name, expected: expected_generation.map(Generation) }
 }
 
+fn founding_from_log(wire::FoundCluster { cluster, incarnation, rebalances }: wire::FoundCluster) -> Change {
+    Change::FoundCluster { cluster, incarnation, rebalances }
+}
+
 fn change_from_log(change: wire::command::Change) -> Result<Change> {
     use wire::command::Change as Wire;
     Ok(match change {
-        Wire::FoundCluster(wire::FoundCluster { cluster, incarnation, rebalances }) => {
-            Change::FoundCluster { cluster, incarnation, rebalances }
-        }
+        Wire::FoundCluster(found) => founding_from_log(found),
         Wire::ApplyApp(apply) => declaration_from_log(apply)?.into(),
         Wire::ScaleApp(scale) => scale_from_log(scale),
         Wire::RemoveApp(removal) => removal_from_log(removal),
@@ -169,9 +169,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::RecordEnded(record) => {
             Change::RecordEnded { ended: convert_each("ended", record.ended, terminated_from_log)? }
         }
-        Wire::SetRollout(wire::SetRollout { app, revision, phase }) => {
-            Change::SetRollout { app: AppId(app), revision: RevisionNumber(revision), phase: phase_from_log(phase) }
-        }
+        Wire::SetRollout(set) => rollout_from_log(set),
         Wire::RecordGood(good) => Change::RecordGood { app: AppId(good.app), revision: RevisionNumber(good.revision) },
         Wire::RollBack(back) => Change::RollBack { app: AppId(back.app), revision: RevisionNumber(back.revision) },
         Wire::JoinNode(join) => Change::JoinNode { name: join.name, machine: join.machine, labels: join.labels },

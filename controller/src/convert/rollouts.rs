@@ -1,8 +1,17 @@
 //! The phase of a rollout, as the log stores it.
 
+use bellows_core::model::command::Change;
 use bellows_core::model::rollout::RolloutPhase;
 use bellows_proto::log::{self as wire, rollout_phase::Phase};
-use bellows_types::Timestamp;
+use bellows_types::{AppId, RevisionNumber, Timestamp};
+
+pub(super) fn rollout_to_log(app: AppId, revision: RevisionNumber, phase: &RolloutPhase) -> wire::SetRollout {
+    wire::SetRollout { app: app.0, revision: revision.0, phase: phase_to_log(phase) }
+}
+
+pub(super) fn rollout_from_log(set: wire::SetRollout) -> Change {
+    Change::SetRollout { app: AppId(set.app), revision: RevisionNumber(set.revision), phase: phase_from_log(set.phase) }
+}
 
 /// Returns `None` for the default, so that earlier releases can read the snapshot.
 pub(super) fn phase_to_log(phase: &RolloutPhase) -> Option<wire::RolloutPhase> {

@@ -33,7 +33,8 @@ use super::runs::{run_from_log, run_to_log, runs_from_log, runs_to_log};
 /// The newest version of the stored form. Later ones are rejected.
 const FORMAT: u32 = 10;
 
-/// Earlier releases would drop the data of feature levels 3 to 11 silently, so a snapshot with any of it has a format that they reject.
+/// Earlier releases would drop the data of feature levels 3 to 11 silently, so a snapshot with any of it has a format
+/// that they reject.
 /// The defaults of level 4 do not count: an earlier release applies its own.
 fn format(model: &Model) -> u32 {
     let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);

@@ -21,7 +21,7 @@ fn examples() -> Vec<Value> {
     let ulimits: serde_json::Map<_, _> =
         bellows_linux::ULIMITS.into_iter().map(|(name, _)| (name.to_owned(), json!(1))).collect();
     let rest = json!({
-        "name": "db", "image": "db", "ulimits": ulimits,
+        "name": "db", "image": "db", "ulimits": ulimits, "canary": [{ "share": "5%", "for": "10m" }],
         "policy": { "max": 2, "idle_grace": "auto", "concurrency": { "target": 5 } },
         "resources": { "cpu": "100m" }, "hold": { "requests": 5 },
         "ports": [{ "port": 5432, "protocol": "tcp", "proxy_protocol": true }],
@@ -44,11 +44,12 @@ fn examples() -> Vec<Value> {
         "name": "nightly", "kind": "job", "image": "web", "retries": 3, "deadline": "1h",
         "schedule": { "cron": "0 3 * * *", "time_zone": "Europe/Berlin", "overlap": "replace", "missed": "skip" },
     });
+    let chat = json!({ "name": "chat", "image": "chat", "ports": [80], "sticky": { "cookie": "room" } });
     let mut examples = valid_documents();
     let signals = include_str!("../../../deploy/config/signals.yaml");
     let files =
         [everything, demand, signals].map(|file| serde_saphyr::from_str(file).expect("the example file is YAML"));
-    examples.extend(files.into_iter().chain([rest, in_project, nightly]));
+    examples.extend(files.into_iter().chain([rest, in_project, nightly, chat]));
     examples
 }
 

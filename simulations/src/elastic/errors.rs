@@ -28,13 +28,18 @@ pub struct ReleaseOutcome {
     pub failed_requests: u64,
 }
 
-/// Releases a revision that fails as often as the previous one: up to 20 % of its requests, and all while the database is away.
+/// Releases a revision that fails as often as the previous one: up to 20 % of its requests, and all while the database
+/// is away.
 ///
 /// # Errors
 /// The release has neither passed nor been stopped.
 pub fn release_good_revision(seed: u64) -> Result<ReleaseOutcome, String> {
     let mut random = RandomStream::new(seed, "good release");
-    let spec = fixed_app("web", random.between(1, 8) as u32);
+    let mut spec = fixed_app("web", random.between(1, 8) as u32);
+    if random.permille(250) {
+        let share = Permille(random.pick(&[100, 500, 1_000]).unwrap_or(100));
+        spec.release.canary = vec![CanaryStep { share, duration: Some(Millis(20_000)) }];
+    }
     let load = RequestLoad { error_permille: random.between(0, 200), ..draw_load(&mut random) };
     let mut flow = start(seed, &spec, random.between(1, 3), load, random);
     if flow.random.permille(500) {
@@ -95,7 +100,8 @@ pub fn break_one_replica(seed: u64) -> Result<u64, String> {
     Ok(flow.failed)
 }
 
-/// Takes an app through two steps that wait for `bellows promote`. Its policy may have scaled it to zero, and the leader changes.
+/// Takes an app through two steps that wait for `bellows promote`. Its policy may have scaled it to zero, and the
+/// leader changes.
 ///
 /// # Errors
 /// A step has got another share than it declares, a request has failed, or the rollout has not ended.

@@ -1,4 +1,5 @@
-//! Single requests for one app, through real balancers to replicas that may fail them. The clock moves in steps of 10 ms.
+//! Single requests for one app, through real balancers to replicas that may fail them. The clock moves in steps of 10
+//! ms.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

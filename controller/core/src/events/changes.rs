@@ -73,8 +73,10 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
             ctx.state.quotas = Default::default();
             ctx.plan_all();
         }
-        Change::SetRollout { app, phase, .. } => {
-            ctx.state.apps.entry(*app).or_default().release.proposed.take_if(|(proposed, _)| proposed == phase);
+        Change::SetRollout { app, revision, phase } => {
+            if ctx.model.apps.get(app).is_some_and(|declared| declared.current.runs_like(*revision)) {
+                ctx.state.apps.entry(*app).or_default().release.proposed.take_if(|(proposed, _)| proposed == phase);
+            }
             app_changed(ctx, *app);
         }
         Change::RecordPorts { .. } => node_ports::recorded(ctx),
@@ -275,16 +277,24 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lea
 
 /// `serving` and `newest` are the first revisions of the programs before the change. They are 0 for a new leader.
 fn update_release_check(status: &mut AppStatus, declared: &App, (serving, newest): (RevisionNumber, RevisionNumber)) {
+    let is_same_program = newest == declared.current.runs_since;
     let Some(good) = declared.fallback() else {
-        let check = std::mem::take(&mut status.release);
-        if check.latest.counts().requests > 0 && declared.current.runs_like(newest) {
-            status.outcomes.of_good_revision = check.latest;
+        match (is_same_program, declared.has_no_trial()) {
+            (true, true) => {}
+            (true, false) => status.accept_release(),
+            (false, _) => status.release = ReleaseCheck::default(),
         }
         return;
     };
-    if newest != declared.current.runs_since {
-        let is_unopened = good.runs_like(serving) || status.release.has_never_run();
-        status.release = ReleaseCheck { starts: is_unopened.then_some(0), ..ReleaseCheck::default() };
+    if !is_same_program {
+        // A migration that still runs opens the data too.
+        let is_unopened =
+            (good.runs_like(serving) || status.release.has_never_run()) && declared.runs.before_release.is_none();
+        if good.runs_like(newest) {
+            status.accept_release();
+        }
+        let starts = is_unopened.then_some(0);
+        status.release = ReleaseCheck { previous: Some(good.number), starts, ..ReleaseCheck::default() };
     } else if declared.rollout.keeps_previous()
         || (declared.current.spec.release.ignores_errors && declared.is_on_trial())
     {

@@ -1,7 +1,7 @@
 //! Takes in the results of requests: for the views, as evidence about a new revision, and as news of ejected replicas.
 
 use bellows_types::outcomes::{OutcomeCounts, ReplicaOutcomes};
-use bellows_types::{AppId, Permille, Reason};
+use bellows_types::{AppId, Reason};
 
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::EventKind;
@@ -16,10 +16,13 @@ pub(super) fn take_in(ctx: &mut LeaderContext<'_>, app: AppId, outcomes: Replica
     let revision = ctx.state.replicas.at(slot).revision;
     status.outcomes.add(ctx.now, outcomes.replica, revision, outcomes.counts);
 
-    if declared.fallback().is_some() && declared.current.runs_like(revision) {
+    if status.release.previous.is_some() && declared.current.runs_like(revision) {
         return add_evidence(ctx, declared, outcomes);
     }
     status.outcomes.of_good_revision.add(outcomes.counts);
+    if status.release.compared_since.is_some() {
+        status.release.of_previous.add(outcomes.counts);
+    }
     if outcomes.is_ejected {
         note_ejection(ctx, slot);
     }
@@ -30,7 +33,7 @@ pub(super) fn take_in(ctx: &mut LeaderContext<'_>, app: AppId, outcomes: Replica
 
 fn add_evidence(ctx: &mut LeaderContext<'_>, declared: &App, outcomes: ReplicaOutcomes) {
     // An ingress can compare a failure only while the previous revision gets requests too.
-    let is_alone = !declared.is_on_trial() || ctx.view().routed_canary_share(declared) == Some(Permille(1_000));
+    let is_alone = !declared.is_on_trial();
     let OutcomeCounts { requests, failed, .. } = outcomes.counts;
     let (failures, successes) = if is_alone {
         (failed, requests.saturating_sub(failed))
@@ -41,12 +44,13 @@ fn add_evidence(ctx: &mut LeaderContext<'_>, declared: &App, outcomes: ReplicaOu
     let Some(status) = ctx.state.apps.get_mut(&declared.id) else { return };
     let check = &mut status.release;
     check.latest.add(outcomes.counts);
-    check.has_answered |= requests > failed;
+    check.totals.add(outcomes.counts);
+    check.compared_failures = check.compared_failures.saturating_add(outcomes.compared_failures);
     if failed > 0 {
         check.failed_at = Some(ctx.now);
     }
     check.evidence.add_batch(failures, successes, status.outcomes.of_good_revision.failure_probability());
-    if check.evidence.is_conclusive() {
+    if failures > 0 || failed > 0 {
         ctx.state.to_plan.insert(declared.id);
     }
 }

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::App;
 
-/// Applies to the newest revision. It returns to `Testing` when that is recorded as good, or another program is declared.
+/// Applies to the newest revision. It returns to `Testing` when that is recorded as good, or another program is
+/// declared.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutPhase {
     #[default]
@@ -15,7 +16,8 @@ pub enum RolloutPhase {
     Canary { step: u32, since: Timestamp },
     /// It gets no replicas, for this reason. The last good revision serves.
     Stopped(String),
-    /// It has never run, and cannot start now. The last good revision serves, although the two may not run at the same time.
+    /// It has never run, and cannot start now. The last good revision serves, although the two may not run at the same
+    /// time.
     Deferred,
 }
 
@@ -36,7 +38,8 @@ impl RolloutPhase {
 }
 
 impl App {
-    /// Returns the steps of the revision that is being tested. `bellows restart` alone changes nothing that a canary could test.
+    /// Returns the steps of the revision that is being tested. `bellows restart` alone changes nothing that a canary
+    /// could test.
     pub fn canary_steps(&self) -> &[CanaryStep] {
         let spec = &self.current.spec;
         if spec.release.canary.is_empty() || !self.is_on_trial() || self.has_no_trial() {

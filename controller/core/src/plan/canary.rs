@@ -1,4 +1,5 @@
-//! Gives a new revision requests once its test replica has passed `min_ready`, and stops its rollout if it does clearly worse.
+//! Gives a new revision requests once its test replica has passed `min_ready`, and stops its rollout if it does clearly
+//! worse.
 //!
 //! ```text
 //! ready for `min_ready` ──▶ no requests lately ─────────────────────────────────────▶ recorded as good
@@ -6,7 +7,8 @@
 //!            └──▶ each step of `canary`, for its time or until `bellows promote` ───▶
 //!                        └──▶ clearly worse ──▶ stopped: the previous revision serves
 //! ```
-//! An app without a test replica is compared too. Its previous revision must not return, so the result only fails `--wait`.
+//! An app without a test replica is compared too. Its previous revision must not return, so the result only fails
+//! `--wait`.
 
 use bellows_types::{Reason, Timestamp, feature_level};
 
@@ -20,7 +22,8 @@ use crate::model::command::Change;
 use crate::model::rollout::RolloutPhase;
 use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot};
 
-/// Stops a rollout that does worse, and repeats a proposal that may have been dropped. Call it before the test replicas are planned.
+/// Stops a rollout that does worse, and repeats a proposal that may have been dropped. Call it before the test replicas
+/// are planned.
 pub fn follow_up(ctx: &mut LeaderContext<'_>, declared: &App) {
     let view = ctx.view();
     if view.needs_trial(declared)
@@ -28,9 +31,23 @@ pub fn follow_up(ctx: &mut LeaderContext<'_>, declared: &App) {
     {
         stop(ctx, declared, why);
     }
+    end_comparison(ctx, declared);
     let proposed = ctx.state.apps.get(&declared.id).and_then(|status| status.release.proposed.clone());
     if let Some((phase, _)) = proposed.filter(|(_, at)| ctx.now >= *at + REPEAT_AFTER) {
         propose_now(ctx, declared, phase);
+    }
+}
+
+/// Ends the comparison of a revision without a test replica, which may go on after that revision was recorded as good.
+fn end_comparison(ctx: &mut LeaderContext<'_>, declared: &App) {
+    let is_compared = ctx.state.apps.get(&declared.id).is_some_and(|status| status.release.previous.is_some());
+    if !is_compared || declared.fallback().is_some() {
+        return;
+    }
+    if ctx.view().has_passed_comparison(declared) {
+        ctx.state.apps.entry(declared.id).or_default().accept_release();
+    } else {
+        check_again(ctx, declared);
     }
 }
 
@@ -61,25 +78,24 @@ fn propose_now(ctx: &mut LeaderContext<'_>, declared: &App, phase: RolloutPhase)
 pub(super) fn begin_comparison(ctx: &mut LeaderContext<'_>, declared: &App, ready_since: Timestamp) {
     let Some(status) = ctx.state.apps.get_mut(&declared.id) else { return };
     let spec = &declared.current.spec;
-    let has_requests =
-        status.requests.held > 0 || status.outcomes.last_at.is_some_and(|at| at + COMPARE_FOR >= ready_since);
+    let is_request_expected = status.outcomes.expected_until(COMPARE_FOR).is_some_and(|until| until >= ready_since);
+    let has_requests = status.requests.held > 0 || is_request_expected;
     if has_requests && spec.has_http_port() && !spec.release.ignores_errors {
-        let since = *status.release.compared_since.get_or_insert(ctx.now);
-        if ctx.now < since + COMPARE_FOR {
-            ctx.plan_at(declared.id, since + COMPARE_FOR);
-        }
+        status.release.compared_since.get_or_insert(ctx.now);
     }
 }
 
 /// Takes the next step for a revision whose replicas work. Returns whether it may be recorded as good.
 pub(super) fn advance(ctx: &mut LeaderContext<'_>, declared: &App) -> bool {
     let steps = declared.canary_steps();
-    let is_decided = ctx.view().compare_revisions(declared) == ComparisonResult::NotWorse;
+    let is_decided = ctx.view().has_passed_comparison(declared);
     if !is_decided {
         check_again(ctx, declared);
     }
+    // Without a test replica, it has opened the data. It is the only revision that may start on that data, whatever its
+    // errors.
     if steps.is_empty() {
-        return is_decided && !ctx.view().is_comparison_young(declared);
+        return is_decided || !declared.is_on_trial();
     }
     let RolloutPhase::Canary { step, since } = declared.rollout else {
         propose(ctx, declared, RolloutPhase::Canary { step: 0, since: ctx.now });
@@ -94,7 +110,8 @@ pub(super) fn advance(ctx: &mut LeaderContext<'_>, declared: &App) -> bool {
     false
 }
 
-/// Lets the replicas of the new revision have requests, or takes these away. Call it after they were started and judged.
+/// Lets the replicas of the new revision have requests, or takes these away. Call it after they were started and
+/// judged.
 pub fn route(ctx: &mut LeaderContext<'_>, declared: &App) {
     let (view, app) = (ctx.view(), declared.id);
     let has_share = declared.canary_step().is_some();

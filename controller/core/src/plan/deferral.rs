@@ -1,7 +1,8 @@
 //! Returns to the previous revision of an app without a test replica, if the newest one has never run and cannot start.
 //!
-//! Old code must not start on data that new code has opened. The log therefore has the return before the previous revision starts, and
-//! the newest revision does not start from the proposal on. A leader that does not know every start of the newest revision never returns.
+//! Old code must not start on data that new code has opened. The log therefore has the return before the previous
+//! revision starts, and the newest revision does not start from the proposal on. A leader that does not know every
+//! start of the newest revision never returns.
 
 use bellows_types::capacity::LATE_AFTER;
 use bellows_types::{ExitStatus, Timestamp, feature_level};
@@ -51,7 +52,8 @@ fn may_return(view: &ClusterView<'_>, declared: &App) -> bool {
         && !view.is_paused(declared)
 }
 
-/// Tells a new leader that the newest revision has not run: the log says so, or the only writer still runs the previous revision.
+/// Tells a new leader that the newest revision has not run: the log says so, or the only writer still runs the previous
+/// revision.
 fn note_proof(ctx: &mut LeaderContext<'_>, declared: &App, good: &Revision) {
     let Some(status) = ctx.state.apps.get(&declared.id).filter(|status| status.release.starts.is_none()) else {
         return;

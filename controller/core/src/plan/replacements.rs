@@ -1,7 +1,7 @@
 //! Replaces single replicas: one that stays ejected, or one that an operator restarts.
 //!
-//! The replica becomes outdated, so its replacement starts first, as in a drain. A new leader does not know of it. The ingresses then report
-//! an ejected replica again.
+//! The replica becomes outdated, so its replacement starts first, as in a drain. A new leader does not know of it. The
+//! ingresses then report an ejected replica again.
 
 use bellows_types::{Reason, ReplicaId};
 

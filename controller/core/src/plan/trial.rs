@@ -5,7 +5,8 @@
 //!                ▲                     └──▶ it crashes ──▶ the next one starts after a back-off
 //!                └── meanwhile the last good revision is replaced, drained and scaled as if nothing had been applied
 //! ```
-//! A trial replica gets requests only after `min_ready`, as `canary` decides. An app's first revision has no trial: there is nothing to protect.
+//! A trial replica gets requests only after `min_ready`, as `canary` decides. An app's first revision has no trial:
+//! there is nothing to protect.
 
 use super::canary;
 use super::eviction::evict_for_trial;
@@ -140,7 +141,8 @@ fn end_trials(ctx: &mut LeaderContext<'_>, app: AppId, role: ReplicaRole, count:
     }
 }
 
-/// Records the current revision as good when one of its replicas has been ready for `min_ready`, and its requests have gone well.
+/// Records the current revision as good when one of its replicas has been ready for `min_ready`, and its requests have
+/// gone well.
 pub fn record_good(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(declared) = ctx.model.apps.get(&app) else {
         return;
@@ -164,7 +166,8 @@ pub fn record_good(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
 }
 
-/// Returns whether a replica of the newest revision has been ready for `min_ready`, or has been before its canary went to zero.
+/// Returns whether a replica of the newest revision has been ready for `min_ready`, or has been before its canary went
+/// to zero.
 fn has_working_replicas(ctx: &mut LeaderContext<'_>, declared: &App) -> bool {
     let (view, app) = (ctx.view(), declared.id);
     if declared.rollout.keeps_previous() || view.stop_reason(declared).is_some() {
@@ -264,7 +267,8 @@ fn find_witness(view: &ClusterView<'_>, declared: &App) -> Option<Witness> {
     last.or_else(|| view.replicas_of(declared.id).find_map(|(_, replica)| ready(replica)))
 }
 
-/// Keeps a revision that serves without a test when another one is applied before `min_ready` has passed. Must be proposed before that change.
+/// Keeps a revision that serves without a test when another one is applied before `min_ready` has passed. Must be
+/// proposed before that change.
 pub fn before_change(ctx: &mut LeaderContext<'_>, change: &Change) {
     change.specs().into_iter().for_each(|spec| before_apply(ctx, spec));
 }
@@ -273,9 +277,7 @@ fn before_apply(ctx: &mut LeaderContext<'_>, spec: &AppSpec) {
     let id = ctx.model.app_names.get(&(spec.tenant.clone(), spec.name.clone()));
     let Some(declared) = id.and_then(|id| ctx.model.apps.get(id)) else { return };
     // The revision before this one must not start on data that this one has opened.
-    let would_return =
-        declared.has_no_trial() && !declared.is_on_trial() && !spec.release.recreates && !spec.mounts.has_one_writer();
-    let is_unrecorded = declared.last_good.is_none() || (declared.fallback().is_some() && would_return);
+    let is_unrecorded = declared.last_good.is_none() || (declared.fallback().is_some() && !declared.is_on_trial());
     if !is_unrecorded || declared.current.spec.runs_same(spec) {
         return;
     }

@@ -31,7 +31,8 @@ struct VictimRank {
     /// Replicas in its zone that would stay, in units of `max_skew`.
     in_zone: Reverse<u32>,
     is_busy: bool,
-    /// For an app with sticky sessions, it is `own.cost`: the replica with the oldest sessions goes first, wherever it runs.
+    /// For an app with sticky sessions, it is `own.cost`: the replica with the oldest sessions goes first, wherever it
+    /// runs.
     cost_of_sessions: Option<RetirementCost>,
     /// Replicas on its node that would stay.
     on_node: Reverse<u32>,

@@ -68,7 +68,8 @@ fn choose(view: &ClusterView<'_>, status: &AppStatus) -> Vec<FallbackReplica> {
     chosen
 }
 
-/// Returns where other nodes send a replica's requests. `None` if it takes none, if only a share is meant for it, or if its node has no link.
+/// Returns where other nodes send a replica's requests. `None` if it takes none, if only a share is meant for it, or if
+/// its node has no link.
 fn link_address<'a>(view: &ClusterView<'a>, replica: &Replica) -> Option<&'a str> {
     replica.route_status().filter(|route| route.takes_requests() && !route.is_canary)?;
     Some(view.state.node(replica.node)?.facts.ingress.as_str()).filter(|address| !address.is_empty())

@@ -130,6 +130,14 @@ impl AppStatus {
         self.backoff.delay.is_pending(now) || self.standby.crash_delay.is_pending(now)
     }
 
+    /// Makes the newest revision the one that the next revision is compared with.
+    pub fn accept_release(&mut self) {
+        let check = std::mem::take(&mut self.release);
+        if check.totals.requests > 0 {
+            self.outcomes.of_good_revision = check.latest;
+        }
+    }
+
     pub fn note_start(&mut self, took: Millis) {
         let earlier = self.start_time.unwrap_or(took);
         self.start_time = Some(took.max(Millis((3 * earlier.0 + took.0) / 4)));

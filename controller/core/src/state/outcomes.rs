@@ -20,7 +20,9 @@ pub struct AppOutcomes {
     /// What a new revision is compared with.
     pub of_good_revision: LatestOutcomes,
     /// When a request last had a result.
-    pub last_at: Option<Timestamp>,
+    last_at: Option<Timestamp>,
+    /// The longest of the latest pauses between two results. Longer ones than `RECENT_PERIOD` do not count.
+    pause: Millis,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,8 +70,15 @@ impl RecentOutcomes {
 }
 
 impl AppOutcomes {
+    /// Returns until when another request is likely, at least `least` after the last one. `None` if there has been
+    /// none.
+    pub fn expected_until(&self, least: Millis) -> Option<Timestamp> {
+        Some(self.last_at? + (self.pause + self.pause).max(least))
+    }
+
     pub fn add(&mut self, now: Timestamp, replica: ReplicaId, revision: RevisionNumber, counts: OutcomeCounts) {
-        self.last_at = Some(now);
+        let pause = self.last_at.replace(now).map(|before| now - before).filter(|pause| *pause <= RECENT_PERIOD);
+        self.pause = pause.map_or(Millis(0), |pause| pause.max(Millis(self.pause.0 * 3 / 4)));
         self.recent.add(now, counts);
         self.by_replica.entry(replica).or_default().recent.add(now, counts);
         self.by_revision.entry(revision).or_default().add(counts);

@@ -35,6 +35,12 @@ impl View<'_> {
         callees.filter_map(|callee| Some(self.model().apps.get(callee)?.current.spec.name.clone())).collect()
     }
 
+    /// Returns one of the replicas that were ejected lately.
+    pub fn ejected_replica(&self, app: AppId) -> Option<ReplicaId> {
+        let mut replicas = self.app_status(app)?.outcomes.by_replica.iter();
+        replicas.find(|(_, record)| record.was_ejected_lately(self.now())).map(|(id, _)| *id)
+    }
+
     /// Reports a high error rate, and ejected replicas.
     pub(super) fn errors(&self, app: AppId) -> Option<Reason> {
         let outcomes = &self.app_status(app)?.outcomes;
@@ -43,8 +49,7 @@ impl View<'_> {
         let rate = (recent.failed >= LEAST_FAILURES && percent >= HIGH_ERROR_PERCENT).then(|| {
             format!("{percent} % of its requests fail ({} of {} in the last minute)", recent.failed, recent.requests)
         });
-        let ejected = outcomes.by_replica.iter().find(|(_, record)| record.was_ejected_lately(self.now()));
-        let ejected = ejected.map(|(id, _)| format!("replica {id} was ejected for its errors"));
+        let ejected = self.ejected_replica(app).map(|id| format!("replica {id} was ejected for its errors"));
         let text = rate.into_iter().chain(ejected).reduce(|rate, ejected| format!("{rate}; {ejected}"))?;
         Some(Reason::new("errors", text))
     }
@@ -77,7 +82,7 @@ impl View<'_> {
 
     /// Returns why the newest revision is stopped, deferred, or does worse although the previous one cannot return.
     pub(super) fn rollout_trouble(&self, declared: &App) -> Option<Reason> {
-        let (cluster, good) = (self.cluster()?, declared.fallback()?.number);
+        let (cluster, good) = (self.cluster()?, self.app_status(declared.id)?.release.previous?);
         let spec = &declared.current.spec;
         let name = with_tenant_flag(&spec.tenant, &spec.name);
         if let Some(why) = cluster.stop_reason(declared) {
@@ -139,6 +144,7 @@ impl View<'_> {
         let counts = self.app_status(app).map(|status| status.counts).unwrap_or_default();
         declared.awaits_promotion()
             && cluster.needs_trial(declared)
+            && cluster.has_passed_comparison(declared)
             && counts.canary_ready >= cluster.wanted_trials(declared)
             && counts.current_ready >= cluster.wanted_serving(declared)
     }
@@ -147,9 +153,7 @@ impl View<'_> {
         if let Some(Reason { code, text }) = self.rollout_trouble(declared) {
             return Some(if code == "waiting" { Settled::NotYet(text) } else { Settled::Failed(text) });
         }
-        let cluster = self.cluster().filter(|_| declared.fallback().is_some() && !declared.is_on_trial())?;
-        let is_open =
-            cluster.is_comparison_young(declared) || cluster.compare_revisions(declared) == ComparisonResult::Undecided;
+        let is_open = !declared.is_on_trial() && !self.cluster()?.has_passed_comparison(declared);
         is_open
             .then(|| Settled::NotYet(format!("the errors of revision {} are being checked", declared.current.number)))
     }

@@ -158,3 +158,62 @@ fn a_restarted_replica_is_replaced_alone_and_ends_after_its_successor_is_ready()
     let after = running(&cluster, "old");
     assert_eq!((&after[..3], after.len()), (&[before[0], before[2], before[3]][..], 4));
 }
+
+/// Reports one result of the first replica with this image.
+fn report(cluster: &mut TestCluster, image: &str, requests: u64, failed: u64) {
+    let counts = OutcomeCounts { requests, failed, total_ms: 5 * requests };
+    let outcomes = running(cluster, image).into_iter().take(1).map(|replica| ReplicaOutcomes {
+        replica,
+        counts,
+        compared_failures: failed,
+        compared_successes: requests - failed,
+        ..ReplicaOutcomes::default()
+    });
+    let apps = vec![AppTraffic { app: cluster.app("web"), outcomes: outcomes.collect(), ..AppTraffic::default() }];
+    let session = cluster.agents[&NODE].session.expect("it is connected");
+    cluster.step(Input::Traffic { node: NODE, session, report: TrafficReport { apps, replicas: Vec::new() } });
+}
+
+#[test]
+fn an_app_with_rare_requests_is_released_only_after_a_success() {
+    for (failed, expected) in [(1, [4, 0]), (0, [0, 4])] {
+        let mut cluster = release(web("old"));
+        for _ in 0..2 {
+            cluster.run(Millis(10_000));
+            report(&mut cluster, "old", 1, 0);
+        }
+        cluster.accept(apply(web("new")));
+        cluster.run(Millis(15_000));
+        for _ in 0..3 {
+            assert!(counts(&cluster)[0] == 4 || failed == 0);
+            report(&mut cluster, "new", 1, failed);
+            cluster.run(Millis(40_000));
+        }
+        assert_eq!(counts(&cluster), expected);
+    }
+}
+
+#[test]
+fn a_small_excess_of_errors_stops_a_canary_that_has_had_enough_requests() {
+    for (failed_by_old, is_stopped) in [(0, true), (1, false)] {
+        let mut cluster = release(with_steps(web("new"), &[(500, None)]));
+        serve(&mut cluster, 8, "none");
+        for _ in 0..60 {
+            report(&mut cluster, "old", 40, failed_by_old);
+            report(&mut cluster, "new", 40, 1);
+            cluster.run(Millis(1_000));
+        }
+        assert_eq!(matches!(settled(&cluster), Settled::Failed(_)), is_stopped, "{:?}", settled(&cluster));
+    }
+}
+
+#[test]
+fn a_recreated_revision_with_errors_is_the_one_to_return_to() {
+    let mut spec = web("new");
+    spec.release.recreates = true;
+    let mut cluster = release(spec.clone());
+    serve(&mut cluster, 20, "new");
+    cluster.accept(apply(AppSpec { image: "third".to_owned(), resources: resources(9_000, 128), ..spec }));
+    cluster.run(Millis(12_000));
+    assert_eq!(counts(&cluster), [0, 4]);
+}

@@ -397,6 +397,6 @@ proptest! {
 
 #[test]
 fn a_newer_snapshot_is_rejected() {
-    let newer = stored::Snapshot { format: 10, ..Default::default() };
-    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 10 is not known"));
+    let newer = stored::Snapshot { format: 11, ..Default::default() };
+    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 11 is not known"));
 }

@@ -1,8 +1,9 @@
 //! Jobs, runs and release rules.
 
-use bellows_core::model::Model;
 use bellows_core::model::command::{AppDeclaration, Change};
+use bellows_core::model::rollout::RolloutPhase;
 use bellows_core::model::runs::*;
+use bellows_core::model::{App, Model};
 use bellows_types::app::{
     AppKind, AppNames, BeforeRelease, CanaryStep, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits, RunOptions,
 };
@@ -139,16 +140,37 @@ fn runs() -> impl Strategy<Value = AppRuns> {
     )
 }
 
+/// Removes the data of feature level `ROLLOUTS`.
+fn without_rollouts(mut app: App) -> App {
+    app.rollout = Default::default();
+    for revision in [&mut app.current].into_iter().chain(&mut app.previous).chain(&mut app.last_good) {
+        revision.spec.release.canary.clear();
+        revision.spec.release.ignores_errors = false;
+        revision.spec.traffic.sticky = None;
+    }
+    app
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
     fn runs_are_restored_and_rejected_by_earlier_releases(mut app in app().boxed(), run in record().boxed(), runs in runs().boxed()) {
         (app.run, app.runs) = (Some(Box::new(run)), runs);
+        let app = without_rollouts(app);
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);
         prop_assert_eq!(stored.format, 7);
         prop_assert_eq!(model_from_log(stored).expect("just converted"), model);
+    }
+
+    #[test]
+    fn a_stopped_rollout_is_restored_and_rejected_by_earlier_releases(app in app().boxed()) {
+        let app = App { rollout: RolloutPhase::Stopped("it fails".to_owned()), ..without_rollouts(app) };
+        let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
+        let stored = model_to_log(&model);
+        prop_assert_eq!(stored.format, 10);
+        prop_assert_eq!(model_from_log(stored).expect("just converted").apps, model.apps);
     }
 
     #[test]
@@ -158,6 +180,7 @@ proptest! {
         let logs = LogOptions { max_age: Some(bellows_types::Millis(age)), max_size: size.map(bellows_types::Bytes), access };
         let prometheus = port.map(|port| PrometheusEndpoint { port, path: "/metrics".to_owned() });
         app.current.spec.observability = Observability { logs, prometheus };
+        let app = without_rollouts(app);
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);
         prop_assert_eq!(stored.format, 9);

@@ -46,7 +46,7 @@ pub enum RevisionCommand {
     #[command(
         after_help = "`bellows rollback --to` takes the number in the column REVISION, not the generation that `bellows apply` prints.\n\n\
         Example:\n  bellows history web\n\n\
-        JSON: a list of {revision, at_unix_ms, by, serving, waiting, worked, changed}, newest first"
+        JSON: a list of {revision, at_unix_ms, by, serving, waiting, stopped, worked, changed}, newest first"
     )]
     History {
         /// The app
@@ -251,15 +251,21 @@ fn file_of(revision: &AppRevision) -> String {
 
 fn history(revisions: &[AppRevision], globals: &Globals) -> Result<(), Failure> {
     let (mut table, mut rows) = (Table::new(&[">REVISION", "MADE", "BY", "STATE", "CHANGED"]), Vec::new());
-    for (index, one @ AppRevision { number, at_unix_ms, by, serving, waiting, worked, .. }) in
+    for (index, one @ AppRevision { number, at_unix_ms, by, serving, waiting, stopped, worked, .. }) in
         revisions.iter().enumerate()
     {
         let changed = changed_fields(&file_of(revisions.get(index + 1).unwrap_or(one)), &file_of(one));
-        let state = [(*serving, "serving"), (*waiting, "waiting"), (*worked, "worked"), (index == 0, "being tested")]
-            .into_iter()
-            .find(|(is, _)| *is)
-            .unwrap_or_default()
-            .1;
+        let state = [
+            (*serving, "serving"),
+            (*waiting, "waiting"),
+            (*stopped, "stopped"),
+            (*worked, "worked"),
+            (index == 0, "being tested"),
+        ]
+        .into_iter()
+        .find(|(is, _)| *is)
+        .unwrap_or_default()
+        .1;
         table.row(vec![
             number.to_string(),
             output::local_time(*at_unix_ms),
@@ -267,7 +273,7 @@ fn history(revisions: &[AppRevision], globals: &Globals) -> Result<(), Failure> 
             state.to_owned(),
             changed.join(", "),
         ]);
-        rows.push(json!({ "revision": number, "at_unix_ms": at_unix_ms, "by": by, "serving": serving, "waiting": waiting, "worked": worked, "changed": changed }));
+        rows.push(json!({ "revision": number, "at_unix_ms": at_unix_ms, "by": by, "serving": serving, "waiting": waiting, "stopped": stopped, "worked": worked, "changed": changed }));
     }
     if globals.json() { output::json(&rows) } else { table.print("There are no revisions.") }
 }
