@@ -52,7 +52,10 @@ fn completed(example: &str) -> String {
     let missing = [
         (!has("name"), "name: example\n"),
         (!has("image") && !has("build"), "image: busybox\n"),
-        (!has("name") && !has("ports") && (has("routes") || has("policy")), "ports: [8080]\n"),
+        (
+            !has("name") && !has("ports") && ["routes", "policy", "sticky", "canary"].into_iter().any(has),
+            "ports: [8080]\n",
+        ),
     ];
     let added: String = missing.iter().filter(|(is_missing, _)| *is_missing).map(|(_, line)| *line).collect();
     added + example

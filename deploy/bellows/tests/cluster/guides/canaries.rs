@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use bellows_testkit::needs;
 
+use super::guide;
 use super::official_images::PYTHON_PACKAGES;
 use super::page::block;
 use crate::ordinary::image_of;
@@ -13,8 +14,6 @@ use crate::support::cluster_processes::ClusterProcesses;
 use crate::support::{http, machine};
 use crate::*;
 
-const CANARIES: &str = include_str!("../../../../../docs/canaries.md");
-const NETWORKING: &str = include_str!("../../../../../docs/networking.md");
 const SOCKET_IO: &str = include_str!("socket_io.py");
 
 fn web(status: u16, version: &str, more: &str) -> String {
@@ -53,7 +52,7 @@ fn a_failing_revision_is_stopped_and_a_canary_gets_its_share() {
         assert!(failed > 0);
     });
 
-    let steps = block(CANARIES, "Release in steps", "yaml").replace("10m", "1s");
+    let steps = block(&guide("canaries"), "Release in steps", "yaml").replace("10m", "1s");
     cli.apply(&web(200, "two", &steps), &["--wait"]);
     let share = responses(80, "two");
     assert!((16..=24).contains(&share), "{share} of 80 requests");
@@ -81,7 +80,8 @@ fn socket_io_sessions_survive_growth_and_move_when_the_app_shrinks() {
     let layout =
         image_of(&files.iter().map(PathBuf::as_path).collect::<Vec<_>>(), &[("/chat.py", SOCKET_IO)])(work.path());
     cli.json(&["image", "load", &layout.to_string_lossy(), "--name", "chat:1"]);
-    let file = block(NETWORKING, "Keep a session on one replica", "yaml").replace("host: chat.example.org", "path: /");
+    let file = block(&guide("networking"), "Keep a session on one replica", "yaml")
+        .replace("host: chat.example.org", "path: /");
     cli.apply(&format!("{file}command: [python3, /chat.py]\nresources: {{cpu: 100m, memory: 64Mi}}\n"), &["--wait"]);
 
     let mut command = Command::new("/usr/bin/python3");

@@ -69,7 +69,7 @@ fn follow(name: &str, project: BuildProject) {
 fn every_guide_has_a_test() {
     // `compose.rs` and `data/recovery_page.rs` test the first two. The others are no guides.
     const OTHER_PAGES: [&str; 5] = ["compose", "backup", "alternatives", "benchmarks", "known-issues"];
-    let sources = concat!(include_str!("mod.rs"), include_str!("servers.rs"));
+    let sources = concat!(include_str!("mod.rs"), include_str!("servers.rs"), include_str!("canaries.rs"));
     for entry in fs::read_dir(docs()).expect("the manual is there").flatten() {
         let file = entry.file_name().to_string_lossy().into_owned();
         let Some(name) = file.strip_suffix(".md") else { continue };

@@ -3,7 +3,8 @@
 import os
 import socketserver
 import sys
-import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor
 from wsgiref.simple_server import WSGIServer, make_server
 
 import socketio
@@ -20,29 +21,48 @@ def serve() -> None:
     make_server("", 8080, socketio.WSGIApp(server), ThreadingServer).serve_forever()
 
 
-def ask(client: socketio.Client) -> str:
-    """Returns the session and its replica. It waits for a client that has to connect again."""
-    deadline = time.monotonic() + 50
-    while True:
+class User:
+    def __init__(self, node: str) -> None:
+        # The server's image does not have it.
+        import requests
+
+        self.url = f"http://{node}"
+        self.browser = requests.Session()
+        self.connect()
+
+    def connect(self) -> None:
+        # The library's own reconnection does not start when a server rejects a packet of an unknown session.
+        self.client = socketio.Client(reconnection=False, http_session=self.browser)
+        self.client.connect(self.url, transports=["polling"], wait_timeout=20)
+
+    def ask(self) -> str:
+        """Returns the session and its replica. After a lost session, it connects once more, with its old cookie."""
         try:
-            replica = client.call("who", timeout=5)
-            return f"{client.get_sid()}@{replica}"
+            replica = self.client.call("who", timeout=5)
         except socketio.exceptions.SocketIOError:
-            if time.monotonic() > deadline:
-                raise
-            client.sleep(0.2)
+            self.connect()
+            replica = self.client.call("who", timeout=5)
+        return f"{self.client.get_sid()}@{replica}"
 
 
 def answer_each_line(nodes: list[str]) -> None:
-    clients = [socketio.Client(reconnection_delay_max=1) for _ in range(10)]
-    for number, client in enumerate(clients):
-        client.connect(f"http://{nodes[number % len(nodes)]}", transports=["polling"], wait_timeout=20)
-    for _ in sys.stdin:
-        print(*map(ask, clients), flush=True)
+    users = [User(nodes[number % len(nodes)]) for number in range(10)]
+    with ThreadPoolExecutor(len(users)) as pool:
+        for _ in sys.stdin:
+            print(*pool.map(User.ask, users), flush=True)
+
+
+def run_clients(nodes: list[str]) -> None:
+    """Ends the process, because the clients' threads would keep it alive."""
+    try:
+        answer_each_line(nodes)
+    except Exception:
+        traceback.print_exc()
+        os._exit(1)
     os._exit(0)
 
 
 if len(sys.argv) > 1:
-    answer_each_line(sys.argv[1:])
+    run_clients(sys.argv[1:])
 else:
     serve()

@@ -107,7 +107,7 @@ fn features_switch_on_when_the_last_member_offers_them() {
         group.start(server, flags);
         group.leader(&[1, 2, 3]);
     }
-    eventually(|| (level(&group) == 10).then_some(()).ok_or("still level 1".to_owned()));
+    eventually(|| (level(&group) == 11).then_some(()).ok_or("still level 1".to_owned()));
     group.kill(2);
-    group.refuses(2, &old, "uses feature level 10");
+    group.refuses(2, &old, "uses feature level 11");
 }
