@@ -85,8 +85,11 @@ impl ClusterView<'_> {
         if has_waited && (waiting >= enough || failed.saturating_add(waiting.into()) >= UNANSWERED_REQUESTS.into()) {
             return worse(check.totals, baseline.counts());
         }
-        let is_request_expected = status.outcomes.expected_until(COMPARE_FOR).is_some_and(|until| self.now < until);
-        let may_come = !has_waited && (waiting > 0 || (is_request_expected && is_quick(status)));
+        let expects_request =
+            |least| is_quick(status) && status.outcomes.expected_until(least).is_some_and(|until| self.now < until);
+        // A small share can take long to get its first request, so a canary waits for as long as the app has requests.
+        let may_come = (!has_waited && (waiting > 0 || expects_request(COMPARE_FOR)))
+            || (declared.canary_step().is_some() && expects_request(RECENT_PERIOD));
         if failed > 0 || may_come { ComparisonResult::Undecided } else { ComparisonResult::NotWorse }
     }
 

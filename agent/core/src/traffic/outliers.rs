@@ -63,14 +63,18 @@ pub(super) struct FailingPaths(Vec<Option<u32>>);
 impl FailingPaths {
     /// Returns whether the failure only repeats an earlier one, and so says nothing new about its replica.
     ///
-    /// A session stays on one replica, so no sibling can try its requests. Only the failure of another session is news
-    /// then.
+    /// A session stays on one replica, so no sibling can try its requests. Its failures are therefore repeats until
+    /// another session has failed there.
     pub(super) fn is_repeat(&mut self, key: RequestKey, health: &mut ReplicaHealth) -> bool {
-        if let Some(session) = key.session {
-            return health.failed_session.replace(session) == Some(session);
+        if key.session.is_some() && key.session == health.failed_session {
+            return true;
         }
         self.0.resize(REMEMBERED_PATHS, None);
-        self.0[key.path as usize % REMEMBERED_PATHS].replace(key.path) == Some(key.path)
+        let is_repeat = self.0[key.path as usize % REMEMBERED_PATHS].replace(key.path) == Some(key.path);
+        if !is_repeat {
+            health.failed_session = key.session;
+        }
+        is_repeat
     }
 
     pub(super) fn note_success(&mut self, key: RequestKey) {
@@ -98,7 +102,7 @@ pub(super) struct ReplicaHealth {
     uncompared: VecDeque<UncomparedFailure>,
     /// Its latest failure that was no repeat.
     failed_at: Option<Timestamp>,
-    /// The sticky session that has last had a failure.
+    /// The sticky session of that failure.
     failed_session: Option<u32>,
     /// Its latest result was a failure.
     pub(super) has_just_failed: bool,

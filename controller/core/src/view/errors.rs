@@ -1,5 +1,6 @@
 //! The errors of an app's requests, and what they mean for its rollout.
 
+use bellows_types::app::Sticky;
 use bellows_types::outcomes::OutcomeCounts;
 use bellows_types::reason::{Reason, count};
 use bellows_types::{AppId, ReplicaId, RevisionNumber};
@@ -96,6 +97,10 @@ impl View<'_> {
             );
             return Some(Reason::new("waiting", text));
         }
+        // The planner stops a revision on trial in its next pass.
+        if declared.is_on_trial() {
+            return None;
+        }
         let ComparisonResult::Worse(why) = cluster.compare_revisions(declared) else { return None };
         let text = format!(
             "{why}; it keeps serving, because revision {good} might not understand its data. Read `bellows logs {name}`, and apply a fix or run `bellows rollback {name}`"
@@ -116,7 +121,9 @@ impl View<'_> {
         };
         let (RolloutPhase::Canary { step, since }, Some(current)) = (&declared.rollout, declared.canary_step()) else {
             status.release.compared_since.filter(|_| status.counts.canary_ready > 0)?;
-            let text = format!("revision {number} is being tested: its test replica gets requests{results}");
+            let has_answered = status.release.totals.requests > status.release.totals.failed;
+            let state = if has_answered { "gets requests" } else { "waits for a request that succeeds" };
+            let text = format!("revision {number} is being tested: its test replica {state}{results}");
             return Some(Reason::new("on_trial", text));
         };
         let steps = declared.canary_steps().len();
@@ -125,12 +132,20 @@ impl View<'_> {
             _ if *step as usize >= steps => "until its replicas are ready".to_owned(),
             None => format!("until `bellows promote {name}`"),
             Some(end) if self.now() < end => format!("for another {}", end - self.now()),
+            Some(_) if status.release.totals.requests == 0 => {
+                format!("until it has answered one, or until `bellows promote {name}`")
+            }
             Some(_) => "until its results are clear".to_owned(),
         };
         let routed = cluster.routed_canary_share(declared).filter(|routed| *routed < current.share);
         let shortfall = routed.map(|routed| format!("; its ready replicas take only {} so far", routed.percent()));
+        let divided = match declared.current.spec.traffic.sticky {
+            None => "requests",
+            Some(Sticky::Cookie(_)) => "new sessions",
+            Some(Sticky::Header(_)) => "sessions",
+        };
         let text = format!(
-            "revision {number} gets {} of the requests {until} (step {} of {steps}){}{results}",
+            "revision {number} gets {} of the {divided} {until} (step {} of {steps}){}{results}",
             current.share.percent(),
             steps.min(*step as usize + 1),
             shortfall.unwrap_or_default()

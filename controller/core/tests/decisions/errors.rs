@@ -44,11 +44,15 @@ fn running(cluster: &TestCluster, image: &str) -> Vec<ReplicaId> {
 
 /// Sends ten requests a second to each routed replica. Those with the `failing` image fail them all.
 fn serve(cluster: &mut TestCluster, seconds: u64, failing: &str) {
+    serve_except(cluster, seconds, failing, "none");
+}
+
+fn serve_except(cluster: &mut TestCluster, seconds: u64, failing: &str, skipped: &str) {
     for _ in 0..seconds {
-        let (app, broken) = (cluster.app("web"), running(cluster, failing));
+        let (app, broken, skipped) = (cluster.app("web"), running(cluster, failing), running(cluster, skipped));
         let replicas = cluster.core.state().into_iter().flat_map(|state| state.replicas.iter());
         let routed = replicas.filter(|one| one.route_status().is_some_and(|route| route.takes_requests()));
-        let outcomes = routed.map(|one| {
+        let outcomes = routed.filter(|one| !skipped.contains(&one.id)).map(|one| {
             let failed = if broken.contains(&one.id) { 10 } else { 0 };
             ReplicaOutcomes {
                 replica: one.id,
@@ -119,6 +123,15 @@ fn the_errors_of_a_recreated_app_only_fail_the_wait() {
     assert_eq!(counts(&cluster), [0, 4]);
     serve(&mut cluster, 5, "none");
     assert_eq!(settled(&cluster), Settled::Yes);
+}
+
+#[test]
+fn a_step_does_not_end_before_the_new_revision_has_answered() {
+    let mut cluster = release(with_steps(web("new"), &[(50, Some(10_000))]));
+    serve_except(&mut cluster, 90, "none", "new");
+    assert_eq!(counts(&cluster), [4, 1]);
+    serve(&mut cluster, 20, "none");
+    assert_eq!((counts(&cluster), settled(&cluster)), ([0, 4], Settled::Yes));
 }
 
 #[test]

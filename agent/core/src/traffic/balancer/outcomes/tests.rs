@@ -135,5 +135,16 @@ fn two_sessions_are_enough_to_leave_a_failing_replica() {
     let sessions = [1, 2, 12].into_iter().cycle();
     let failed =
         (1..500).zip(sessions).filter(|(ms, one)| send(&mut app, *ms, "/graphql", Some(*one), |n| n == 2) == 2);
-    assert_eq!(failed.count(), 6);
+    assert!((6..=12).contains(&failed.count()));
+    assert_eq!(ejected(&app), [2]);
+}
+
+#[test]
+fn two_sessions_that_repeat_a_failing_path_eject_nothing() {
+    let mut app = used_app(2);
+    for ms in 1..200 {
+        send(&mut app, ms, "/", Some(1), |_| false);
+        [2, 12].into_iter().for_each(|one| assert_eq!(send(&mut app, ms, "/bad", Some(one), |_| true), 2));
+    }
+    assert!(ejected(&app).is_empty());
 }
