@@ -129,9 +129,12 @@ impl<'a> ClusterView<'a> {
     }
 
     pub fn pause_cause(&self, app: &App) -> Option<&'static str> {
-        match self.has_paused_volume(app) {
-            true => Some("its volume is being moved or restored"),
-            false => app.is_stopped_for_run().then_some("its `before_release` runs"),
+        if self.has_paused_volume(app) {
+            Some("its volume is being moved or restored")
+        } else if app.is_stopped_after_run() {
+            Some("its data may be migrated only in part")
+        } else {
+            app.is_stopped_for_run().then_some("its `before_release` runs")
         }
     }
 

@@ -230,9 +230,10 @@ pub(super) fn revisions(app: &App, stays: Option<bellows_types::RevisionNumber>)
         number: one.number.0,
         at_unix_ms: one.at.0,
         by: one.by.clone(),
-        serving: one.number == serving,
+        serving: one.number == serving && !app.is_stopped_for_run(),
         worked: one.proven,
-        waiting: (stays.is_some() || app.rollout == RolloutPhase::Deferred) && one.number == app.current.number,
+        waiting: (stays.is_some() || app.rollout == RolloutPhase::Deferred || app.is_stopped_for_run())
+            && one.number == app.current.number,
         stopped: matches!(app.rollout, RolloutPhase::Stopped(_)) && one.number == app.current.number,
         spec: Some((&*one.spec).into()),
     });

@@ -29,6 +29,7 @@ pub(super) fn run_change_to_log(RunChange { subject, step }: &RunChange) -> wire
             Step::Skip(wire::SkippedRun { scheduled_unix_ms: scheduled.0, cause: cause.clone() })
         }
         RunStep::DependenciesMet(revision) => Step::DependenciesMet(revision.0),
+        RunStep::DataOpened(revision) => Step::DataOpened(revision.0),
     };
     wire::RunChange { subject: subject.0, step: Some(step) }
 }
@@ -48,6 +49,7 @@ pub(super) fn run_change_from_log(change: wire::RunChange) -> Result<Box<RunChan
         Step::Stopped(_) => RunStep::Stopped,
         Step::Skip(skipped) => RunStep::Skip { scheduled: Timestamp(skipped.scheduled_unix_ms), cause: skipped.cause },
         Step::DependenciesMet(revision) => RunStep::DependenciesMet(RevisionNumber(revision)),
+        Step::DataOpened(revision) => RunStep::DataOpened(RevisionNumber(revision)),
     };
     Ok(Box::new(RunChange { subject: AppId(change.subject), step }))
 }
@@ -62,6 +64,7 @@ pub(super) fn runs_to_log(runs: &AppRuns) -> Option<wire::AppRuns> {
         succeeded_for: runs.succeeded_for.0,
         scheduled_until_unix_ms: runs.scheduled_until.0,
         waits: runs.waits,
+        data_opened_by: runs.data_opened_by.map(|revision| revision.0),
         skipped_since_unix_ms: runs.skipped.as_ref().map(|(since, _)| since.0),
         skip_cause: runs.skipped.as_ref().map(|(_, cause)| cause.clone()).unwrap_or_default(),
         succeeded_unix_ms: runs.succeeded_at.map(|at| at.0),
@@ -80,6 +83,7 @@ pub(super) fn runs_from_log(runs: wire::AppRuns) -> Result<AppRuns> {
         succeeded_at: runs.succeeded_unix_ms.map(Timestamp),
         scheduled_until: Timestamp(runs.scheduled_until_unix_ms),
         waits: runs.waits,
+        data_opened_by: runs.data_opened_by.map(RevisionNumber),
     })
 }
 

@@ -1,6 +1,6 @@
 //! The number and the rule of each invariant. `invariants` and the workloads check them.
 
-pub const INVARIANTS: [(u32, &str); 67] = [
+pub const INVARIANTS: [(u32, &str); 68] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -71,4 +71,5 @@ pub const INVARIANTS: [(u32, &str); 67] = [
     (65, "no app loses a base replica to an equal that it does not call, or a required one to a lower priority"),
     (66, "a booking starts once its sources have ended"),
     (67, "under constant demand, evictions cease"),
+    (68, "without a rollback, a recreated app starts no older code than it has run, also after a failed migration"),
 ];

@@ -33,6 +33,8 @@ pub(crate) struct JobWorkload {
     served: BTreeSet<String>,
     /// Of jobs and migrations. Each revision has its own.
     succeeded_images: BTreeSet<String>,
+    /// The highest image tag of `recreating` that each server has run, in a replica or a migration.
+    newest_tags: BTreeMap<ServerIndex, u32>,
 }
 
 impl JobWorkload {
@@ -47,6 +49,7 @@ impl JobWorkload {
             succeeded_runs: BTreeSet::new(),
             served: BTreeSet::new(),
             succeeded_images: BTreeSet::new(),
+            newest_tags: BTreeMap::new(),
         }
     }
 
@@ -77,6 +80,10 @@ impl JobWorkload {
         }
         spec
     }
+}
+
+fn recreated_tag(spec: &AppSpec) -> Option<u32> {
+    spec.image.strip_prefix("recreating:")?.parse().ok()
 }
 
 impl Simulation {
@@ -115,6 +122,10 @@ impl Simulation {
 
     pub(crate) fn start_job(&mut self, server: ServerIndex, attempt: Attempt, run: AppId, digest: SpecDigest) {
         let Some(spec) = self.specs.get(&digest) else { return };
+        if let Some(tag) = recreated_tag(spec) {
+            let newest = self.jobs.newest_tags.entry(server).or_default();
+            *newest = tag.max(*newest);
+        }
         let Some(options) = spec.run_options() else { return };
         let started = self.jobs.started.entry(run).or_default();
         // No later leader can learn what a removed server has started.
@@ -151,11 +162,17 @@ impl Simulation {
             self.invariants
                 .require(has_succeeded, 60, || format!("{} starts before {awaited} has succeeded", spec.image));
         }
+        if let Some(tag) = recreated_tag(spec) {
+            // No later leader can learn what a removed server has started.
+            let known = self.jobs.newest_tags.iter().filter(|(server, _)| !self.servers[**server].removed);
+            let newest = known.map(|(_, tag)| *tag).max().unwrap_or(0);
+            self.invariants.require(tag >= newest, 68, || format!("{} starts after tag {newest} has run", spec.image));
+        }
         if view.model.active_run(app).is_some_and(|run| run.trigger == RunTrigger::BeforeRelease) {
             let can_return = !self.jobs.served.contains(&spec.name)
                 || view.model.app_named(spec).is_some_and(|owner| owner.is_on_trial());
             self.invariants
-                .require(can_return, 22, || format!("nothing would serve if the migration of {} failed", spec.image));
+                .require(can_return, 22, || format!("the migration of {} leaves no revision to return to", spec.image));
         }
         self.jobs.served.extend(spec.run_options().is_none().then(|| spec.name.clone()));
         let is_exclusive = view.model.active_run(app).is_some_and(|run| run.trigger != RunTrigger::Command);

@@ -287,9 +287,7 @@ fn update_release_check(status: &mut AppStatus, declared: &App, (serving, newest
         return;
     };
     if !is_same_program {
-        // A migration that still runs opens the data too.
-        let is_unopened =
-            (good.runs_like(serving) || status.release.has_never_run()) && declared.runs.before_release.is_none();
+        let is_unopened = good.runs_like(serving) || status.release.has_never_run();
         if good.runs_like(newest) {
             status.accept_release();
         }

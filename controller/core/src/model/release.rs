@@ -26,6 +26,12 @@ impl App {
         self.last_good.as_ref().filter(|good| !self.current.runs_like(good.number))
     }
 
+    /// Returns whether newer code than that of the fallback has opened the app's data. Only a rollback starts the
+    /// fallback then, because that gives it a new number.
+    pub fn is_fallback_outdated(&self) -> bool {
+        self.runs.data_opened_by.is_some_and(|opener| self.fallback().is_some_and(|good| good.number < opener))
+    }
+
     /// Returns the routes that the nodes have. While a new revision is on trial, routes that lead to its new ports follow later.
     pub fn published_routes(&self) -> &[Route] {
         let revision = if self.publishes_earlier_routes() { self.serving() } else { &self.current };
@@ -56,9 +62,9 @@ impl App {
         self.active_specs().any(|spec| spec.release.recreates)
     }
 
-    /// Returns whether two revisions of the app must not run at the same time.
+    /// Returns whether the last good revision must not run beside the newest one.
     pub fn has_no_trial(&self) -> bool {
-        self.stops_first() || self.recreates()
+        self.stops_first() || self.recreates() || self.is_fallback_outdated()
     }
 
     pub fn has_volumes(&self) -> bool {

@@ -99,11 +99,14 @@ pub struct AppRuns {
     pub skipped: Option<(Timestamp, String)>,
     /// The newest revision may not start before its `depends_on` and `before_release` are met. The last good one serves meanwhile.
     pub waits: bool,
+    /// The newest revision that is recorded to have had the app's data to itself. See [`App::is_fallback_outdated`].
+    #[serde(default)]
+    pub data_opened_by: Option<RevisionNumber>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunChange {
-    /// The app for `Start`, `Skip` and `DependenciesMet`. Otherwise the run.
+    /// The app for `Start`, `Skip` and `DependenciesMet`, either one for `DataOpened`, and otherwise the run.
     pub subject: AppId,
     pub step: RunStep,
 }
@@ -122,6 +125,8 @@ pub enum RunStep {
         cause: String,
     },
     DependenciesMet(RevisionNumber),
+    /// Code of this revision may have run while no earlier revision was allowed to.
+    DataOpened(RevisionNumber),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,9 +220,15 @@ impl App {
         self.overlap() == Some(Overlap::Allow)
     }
 
-    /// Returns whether the app is stopped, because `before_release` may not run beside an earlier revision.
+    /// Returns whether the app is stopped, because an earlier revision may run neither beside `before_release` nor after
+    /// it.
     pub fn is_stopped_for_run(&self) -> bool {
-        self.runs.before_release.is_some() && self.has_no_trial()
+        (self.runs.before_release.is_some() && self.has_no_trial()) || self.is_stopped_after_run()
+    }
+
+    /// Returns whether `before_release` has ended, and neither the newest revision nor the last good one may start.
+    pub fn is_stopped_after_run(&self) -> bool {
+        self.runs.before_release.is_none() && self.is_fallback_outdated() && self.is_on_trial()
     }
 
     /// Returns the revision whose schedule holds. While the newest one waits, that is the last one that did not.

@@ -5,11 +5,13 @@
 //! start of the newest revision never returns.
 
 use bellows_types::capacity::LATE_AFTER;
-use bellows_types::{ExitStatus, Timestamp, feature_level};
+use bellows_types::{AppSpec, ExitStatus, RevisionNumber, Timestamp, feature_level};
 
 use super::canary::{propose, stop};
 use crate::context::{ClusterView, LeaderContext};
+use crate::model::command::Change;
 use crate::model::rollout::RolloutPhase;
+use crate::model::runs::{RunChange, RunStep};
 use crate::model::{App, Revision};
 use crate::placement::succession::fits_beside_volumes;
 use crate::state::app::AppStatus;
@@ -41,11 +43,30 @@ pub fn plan(ctx: &mut LeaderContext<'_>, declared: &App) {
     }
 }
 
-/// A migration opens the data without a replica.
+/// Returns the record that code of `revision` has opened the data, if the last good revision could start without it.
+pub(super) fn data_opened(view: &ClusterView<'_>, declared: &App, revision: RevisionNumber) -> Option<RunStep> {
+    let is_needed = declared.has_no_trial()
+        && declared.fallback().is_some_and(|good| good.number < revision)
+        && !declared.is_fallback_outdated()
+        && view.feature_level() >= feature_level::ROLLOUTS;
+    is_needed.then_some(RunStep::DataOpened(revision))
+}
+
+/// Keeps the last good revision from serving during the test of `next`, if the newest one has replaced it already.
+pub(super) fn before_apply(ctx: &mut LeaderContext<'_>, declared: &App, next: &AppSpec) {
+    let has_never_run = ctx.state.apps.get(&declared.id).is_some_and(|status| status.release.has_never_run());
+    if declared.is_on_trial() || has_never_run || next.release.recreates || next.mounts.has_one_writer() {
+        return;
+    }
+    if let Some(step) = data_opened(&ctx.view(), declared, declared.current.number) {
+        ctx.propose(Change::Run(Box::new(RunChange { subject: declared.id, step })));
+    }
+}
+
 fn may_return(view: &ClusterView<'_>, declared: &App) -> bool {
     declared.has_no_trial()
         && !declared.runs.waits
-        && declared.current.spec.release.before.is_none()
+        && !declared.is_fallback_outdated()
         && view.stop_reason(declared).is_none()
         && view.feature_level() >= feature_level::ROLLOUTS
         && !view.may_miss_replicas()

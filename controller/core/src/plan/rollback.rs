@@ -34,7 +34,10 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
     {
         return;
     }
-    let is_running = view.needs_trial(declared) || view.wanted(app) > 0 || view.stop_reason(declared).is_some();
+    let is_running = view.needs_trial(declared)
+        || view.wanted(app) > 0
+        || view.stop_reason(declared).is_some()
+        || declared.is_stopped_after_run();
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };

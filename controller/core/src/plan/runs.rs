@@ -7,7 +7,7 @@ use bellows_types::{AppId, AppSpec, ExitStatus, Millis, NodeId, Reason, Revision
 
 use super::conditions::check_again;
 use super::retire::{self, is_retirable};
-use super::{drains, start};
+use super::{deferral, drains, start};
 use crate::autoscale::quota;
 use crate::context::{ClusterView, LeaderContext};
 use crate::limits::Limits;
@@ -65,7 +65,7 @@ pub fn next_need(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> Run
     let terminated = view.state.apps.get(&run.id).into_iter().flat_map(|status| &status.terminated);
     let was_tried = |one: &&TerminatedReplica| run.placed.is_some() || !NEVER_ACCEPTED.contains(&&*one.why.code);
     if let Some(ended) = terminated.filter(|one| run.awaits(one.id)).find(was_tried) {
-        return RunNeed::Record(RunStep::AttemptEnded(ended.clone()));
+        return record_end(view, run, ended.clone());
     }
     if run.result.is_none() && deadline(declared, run).is_some_and(|deadline| view.now >= deadline) {
         let length = declared.run_limits().deadline.unwrap_or_default();
@@ -80,6 +80,13 @@ pub fn next_need(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> Run
         (None, Some(one)) => RunNeed::Record(RunStep::Placed(RunPlacement { replica: one.id, node: one.node })),
         (None, None) => before_attempt(view, declared, run),
     }
+}
+
+/// The end of a migration lets the app start again, so the log must first have that the migration has opened the data.
+fn record_end(view: &ClusterView<'_>, run: &RunRecord, ended: TerminatedReplica) -> RunNeed {
+    let migrated = view.model.app_waiting_for_run(run.id).filter(|_| ended.exit != ExitStatus::NotStarted);
+    let opened = migrated.and_then(|owner| deferral::data_opened(view, owner, run.revision));
+    RunNeed::Record(opened.unwrap_or(RunStep::AttemptEnded(ended)))
 }
 
 fn deadline(declared: &App, run: &RunRecord) -> Option<Timestamp> {
@@ -113,7 +120,7 @@ fn follow_attempt(view: &ClusterView<'_>, run: &RunRecord, placed: RunPlacement,
         }
     };
     let why = Reason::new("node_lost", format!("node {} {problem}, so the result is unknown", view.node_name(node)));
-    RunNeed::Record(RunStep::AttemptEnded(TerminatedReplica {
+    let lost = TerminatedReplica {
         id,
         app: run.id,
         node,
@@ -122,7 +129,8 @@ fn follow_attempt(view: &ClusterView<'_>, run: &RunRecord, placed: RunPlacement,
         why,
         placed: Reason::default(),
         at: view.now,
-    }))
+    };
+    record_end(view, run, lost)
 }
 
 fn before_attempt(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> RunNeed {

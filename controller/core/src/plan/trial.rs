@@ -8,11 +8,11 @@
 //! A trial replica gets requests only after `min_ready`, as `canary` decides. An app's first revision has no trial:
 //! there is nothing to protect.
 
-use super::canary;
 use super::eviction::evict_for_trial;
 use super::retire::{drain_deadline, retire};
 use super::start::{report_unplaced, start_replicas};
 use super::victims::victims;
+use super::{canary, deferral};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::{AppId, ReplicaId};
@@ -276,6 +276,8 @@ pub fn before_change(ctx: &mut LeaderContext<'_>, change: &Change) {
 fn before_apply(ctx: &mut LeaderContext<'_>, spec: &AppSpec) {
     let id = ctx.model.app_names.get(&(spec.tenant.clone(), spec.name.clone()));
     let Some(declared) = id.and_then(|id| ctx.model.apps.get(id)) else { return };
+    deferral::before_apply(ctx, declared, spec);
+
     // The revision before this one must not start on data that this one has opened.
     let is_unrecorded = declared.last_good.is_none() || (declared.fallback().is_some() && !declared.is_on_trial());
     if !is_unrecorded || declared.current.spec.runs_same(spec) {

@@ -125,14 +125,15 @@ impl<'a> View<'a> {
     /// Returns what the newest revision waits for, or else the state of a job.
     pub(super) fn run_reason(&self, declared: &'a App) -> Option<Reason> {
         if let Some(failed) = self.failed_run(declared) {
-            return self.failure_text(failed).map(|text| Reason::new("run_failed", text));
+            return self.failure_text(failed).map(|text| Reason::new("run_failed", with_stop_notice(declared, text)));
         }
         if declared.runs.waits || declared.is_stopped_for_run() {
             let running = declared.runs.before_release.and_then(|run| self.model().active_run(run));
             let running = running.map(|run| format!("`before_release`; {}", self.run_line(run)));
             let awaited =
                 running.or_else(|| unmet(&self.cluster()?, declared)).unwrap_or_else(|| "its start".to_owned());
-            return Some(Reason::new("waiting", format!("revision {} waits for {awaited}", declared.current.number)));
+            let text = format!("revision {} waits for {awaited}", declared.current.number);
+            return Some(Reason::new("waiting", with_stop_notice(declared, text)));
         }
         let job = declared.current.spec.job()?;
         let latest = self.declared_run(declared).or(declared.runs.latest_result()).map(|run| self.run_line(run));
@@ -182,4 +183,16 @@ impl<'a> View<'a> {
     pub fn owner_of(&self, app: AppId) -> AppId {
         self.app_status(app).and_then(|status| status.run_of).unwrap_or(app)
     }
+}
+
+/// Adds why the last good revision does not serve either.
+fn with_stop_notice(declared: &App, text: String) -> String {
+    if !declared.is_stopped_after_run() {
+        return text;
+    }
+    let name = with_tenant_flag(&declared.current.spec.tenant, &declared.current.spec.name);
+    format!(
+        "{text}. The app stays stopped, because newer code may have changed its data; `bellows rollback {name} --to {}` starts the old code on that data",
+        declared.serving().number
+    )
 }

@@ -3,12 +3,14 @@
 use bellows_core::input::Request;
 use bellows_core::view::settled::Settled;
 use bellows_types::app::BeforeRelease;
-use bellows_types::{AppSpec, Millis};
+use bellows_types::{AppSpec, ExitStatus, Millis};
 
 use crate::jobs::{attempts, exit, job, run_request, send, settled, started, two_nodes};
 use crate::restored_volumes::{apply_with_new_volume, db};
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, scale};
+
+mod opened_data;
 
 const RELEASE: Millis = Millis(20_000);
 
@@ -40,6 +42,18 @@ fn revise(roll_back_to: Option<u32>) -> Request {
 fn migrate(cluster: &mut TestCluster, code: i32) {
     cluster.run(RELEASE);
     exit(cluster, code);
+    cluster.run(RELEASE);
+}
+
+/// Ends the only replica or run of the cluster as if its program did not exist.
+#[track_caller]
+fn fail_to_launch(cluster: &mut TestCluster) {
+    cluster.run(RELEASE);
+    let all = cluster.agents.iter().flat_map(|(node, agent)| agent.replicas.values().map(move |one| (*node, one)));
+    let running: Vec<_> = all.filter(|(_, one)| one.is_running()).map(|(node, one)| (node, one.report.id)).collect();
+    let [(node, id)] = running[..] else { panic!("these run: {running:?}") };
+    let agent = cluster.agents.entry(node).or_default();
+    agent.end(cluster.now, id, ExitStatus::NotStarted, "cannot_start", "no such program");
     cluster.run(RELEASE);
 }
 
@@ -78,14 +92,14 @@ fn migrations_of_two_revisions_run_one_after_the_other() {
 
 #[test]
 fn a_migration_is_the_only_writer_of_a_volume() {
-    for (code, serving) in [(0, 2), (1, 1)] {
+    for (code, serving) in [(0, vec![2]), (1, vec![])] {
         let mut cluster = two_nodes();
         apply_with_new_volume(&mut cluster, db("1"));
         cluster.run(RELEASE);
         send(&mut cluster, apply(migrating(db("2"))));
         assert_eq!((revisions(&cluster, "db"), attempts(&cluster).len()), (vec![], 1));
         migrate(&mut cluster, code);
-        assert_eq!(revisions(&cluster, "db"), [serving]);
+        assert_eq!(revisions(&cluster, "db"), serving);
     }
 }
 
@@ -126,7 +140,7 @@ fn recreate_never_mixes_revisions() {
 }
 
 #[test]
-fn a_revision_that_had_only_just_started_returns_after_a_failed_migration() {
+fn a_revision_that_had_only_just_started_returns_after_a_migration_that_never_ran() {
     for age in [10, 1_000] {
         let mut cluster = two_nodes();
         apply_with_new_volume(&mut cluster, db("1"));
@@ -134,7 +148,7 @@ fn a_revision_that_had_only_just_started_returns_after_a_failed_migration() {
         cluster.request(apply(db("2")));
         cluster.run(Millis(age));
         send(&mut cluster, apply(migrating(db("3"))));
-        migrate(&mut cluster, 1);
+        fail_to_launch(&mut cluster);
         assert_eq!(revisions(&cluster, "db"), [2]);
     }
 }

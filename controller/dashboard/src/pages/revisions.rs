@@ -40,7 +40,7 @@ impl PageView<'_> {
 fn state(app: &App, revision: &Revision) -> Markup {
     let is_newest = revision.number == app.current.number;
     match app.canary_step() {
-        _ if revision.number == app.serving().number => badge(Tone::Good, "serves"),
+        _ if revision.number == app.serving().number && !app.is_stopped_for_run() => badge(Tone::Good, "serves"),
         _ if is_newest && matches!(app.rollout, RolloutPhase::Stopped(_)) => badge(Tone::Bad, "stopped"),
         Some(step) if is_newest => badge(Tone::Busy, &format!("canary, {}", step.share.percent())),
         _ if revision.proven => badge(Tone::Neutral, "worked"),

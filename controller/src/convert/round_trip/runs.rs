@@ -94,6 +94,7 @@ pub(super) fn change() -> impl Strategy<Value = Change> {
         Just(RunStep::Stopped),
         (time(), text()).prop_map(|(scheduled, cause)| RunStep::Skip { scheduled, cause }),
         any::<u32>().prop_map(|number| RunStep::DependenciesMet(RevisionNumber(number))),
+        any::<u32>().prop_map(|number| RunStep::DataOpened(RevisionNumber(number))),
     ];
     (any::<u32>(), step).prop_map(|(id, step)| Change::Run(Box::new(RunChange { subject: AppId(id), step })))
 }
@@ -133,6 +134,7 @@ fn runs() -> impl Strategy<Value = AppRuns> {
                 succeeded_for,
                 scheduled_until,
                 waits,
+                data_opened_by: None,
                 succeeded_at: waits.then_some(scheduled_until),
                 skipped: (!waits).then(|| (scheduled_until, "late".to_owned())),
             }
@@ -165,8 +167,12 @@ proptest! {
     }
 
     #[test]
-    fn a_stopped_rollout_is_restored_and_rejected_by_earlier_releases(app in app().boxed()) {
-        let app = App { rollout: RolloutPhase::Stopped("it fails".to_owned()), ..without_rollouts(app) };
+    fn a_stopped_rollout_is_restored_and_rejected_by_earlier_releases(app in app().boxed(), opener: Option<u32>) {
+        let mut app = without_rollouts(app);
+        match opener {
+            Some(number) => app.runs.data_opened_by = Some(RevisionNumber(number)),
+            None => app.rollout = RolloutPhase::Stopped("it fails".to_owned()),
+        }
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);
         prop_assert_eq!(stored.format, 10);

@@ -70,6 +70,32 @@ fn a_migration_runs_once_and_its_failure_stops_the_release() {
 }
 
 #[test]
+fn the_only_writer_of_a_volume_returns_only_if_the_failed_migration_never_ran() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    let file =
+        |more: &str| server(&format!("min_ready: 100ms\nvolumes: [{{name: data, path: /data, size: 16Mi}}]\n{more}"));
+    let fail = |command: &str| {
+        let failed = cli.run_with_input(&["apply", "-f", "-", "--wait"], &file(&format!("before_release: {command}")));
+        assert!(!failed.status.success(), "{failed:?}");
+        text(&failed.stderr)
+    };
+    cli.apply(&file(""), &["--wait"]);
+
+    let said = fail("[no-such-program]");
+    assert!(!said.contains("stays stopped"), "{said}");
+    eventually(|| if cli.replicas("api").len() == 1 { Ok(()) } else { Err("it has not returned".to_owned()) });
+
+    let said = fail("[sh, -c, 'echo half >/data/log; exit 3']");
+    assert!(said.contains("`bellows rollback api --to 1`"), "{said}");
+    assert_eq!(cli.replicas("api").len(), 0);
+    cli.json(&["rollback", "api", "--to", "1", "--wait"]);
+    assert_eq!(shell(cli, "api", "cat /data/log"), "half\n");
+    cluster.end();
+}
+
+#[test]
 fn a_job_and_its_output_outlast_the_controller_and_the_agent() {
     machine(&["busybox"]);
     let mut cluster = ClusterProcesses::start(1);

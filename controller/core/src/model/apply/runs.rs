@@ -29,6 +29,10 @@ impl Application<'_> {
                 let app = self.app_mut(app);
                 app.runs.waits &= app.current.number != *revision;
             }
+            RunStep::DataOpened(revision) => {
+                let runs = &mut self.app_mut(app).runs;
+                runs.data_opened_by = runs.data_opened_by.max(Some(*revision));
+            }
             RunStep::Placed(placed) => {
                 if let Some(run) = self.run_mut(*subject).filter(|run| run.awaits(placed.replica)) {
                     run.placed = Some(*placed);
