@@ -6,7 +6,7 @@
 use bellows_types::app::CanaryStep;
 use bellows_types::outcomes::OutcomeCounts;
 use bellows_types::reason::count;
-use bellows_types::{Millis, Permille};
+use bellows_types::{Millis, Permille, Timestamp};
 
 use crate::context::ClusterView;
 use crate::model::App;
@@ -18,7 +18,7 @@ use crate::state::release_check::ReleaseCheck;
 /// A new revision without canary steps gets requests for at least this long before it replaces the previous one.
 pub const COMPARE_FOR: Millis = Millis(4_000);
 /// A revision does not work if it has had this many requests, and has answered none.
-const UNANSWERED_REQUESTS: u32 = 3;
+const UNANSWERED_REQUESTS: u64 = 3;
 /// Values of [`lasting_excess`]: 4.5 and 3 standard deviations.
 const CONCLUSIVE_EXCESS: u128 = 20;
 const SUSPICIOUS_EXCESS: u128 = 9;
@@ -26,10 +26,17 @@ const SUSPICIOUS_EXCESS: u128 = 9;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ComparisonResult {
     NotWorse,
-    /// Its latest results are suspicious, or it has answered nothing yet.
+    /// Its latest results are suspicious, or it needs a success.
     Undecided,
     /// With a sentence that has both error rates.
     Worse(String),
+}
+
+/// The requests that an app's replicas work on, by revision.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OpenRequests {
+    pub newest: u64,
+    pub earlier: u64,
 }
 
 impl ClusterView<'_> {
@@ -46,13 +53,14 @@ impl ClusterView<'_> {
         let Some((status, previous)) = status.and_then(|status| Some((status, status.release.previous?))) else {
             return ComparisonResult::NotWorse;
         };
-        let (check, baseline) = (&status.release, status.outcomes.of_good_revision);
+        let check = &status.release;
+        let baseline = status.outcomes.of_good_revision.counts();
         let worse = |new: OutcomeCounts, old: OutcomeCounts| {
             let new = match new.failed_percent() {
                 Some(percent) => {
                     format!("failed {percent} % of its latest {}", count(new.requests, "request", "requests"))
                 }
-                None => format!("answered no request within {RECENT_PERIOD}"),
+                None => format!("answered no request within {}", answer_timeout(status)),
             };
             let old =
                 old.failed_percent().map_or("has had no requests".to_owned(), |percent| format!("failed {percent} %"));
@@ -66,40 +74,60 @@ impl ClusterView<'_> {
         let has_failed_lately = check.failed_at.is_some_and(|at| self.now < at + RECENT_PERIOD);
         let excess = lasting_excess(check);
         if has_failed_lately && check.evidence.is_conclusive() {
-            return worse(check.latest.counts(), baseline.counts());
+            return worse(check.latest.counts(), baseline);
         }
         if has_failed_lately && excess >= CONCLUSIVE_EXCESS {
             return worse(check.totals, check.of_previous);
         }
-        let is_suspicious = has_failed_lately && (check.evidence.is_suspicious() || excess >= SUSPICIOUS_EXCESS);
-        let needs_success =
-            check.totals.requests == check.totals.failed && baseline.failure_probability() < Permille(500);
-        let Some(since) = check.compared_since.filter(|_| needs_success) else {
-            return if is_suspicious { ComparisonResult::Undecided } else { ComparisonResult::NotWorse };
-        };
 
-        // It has answered nothing, while the previous revision mostly works.
-        let has_waited = self.now >= since + RECENT_PERIOD;
-        let (failed, waiting) = (check.totals.failed, self.overdue_requests(declared, status));
-        let enough = UNANSWERED_REQUESTS.min(declared.current.spec.traffic.limit.unwrap_or(u32::MAX));
-        if has_waited && (waiting >= enough || failed.saturating_add(waiting.into()) >= UNANSWERED_REQUESTS.into()) {
-            return worse(check.totals, baseline.counts());
+        let needs_success = self.needs_success(declared);
+        if needs_success && self.fails_alone(declared, status) {
+            return worse(check.totals, baseline);
         }
-        let expects_request =
-            |least| is_quick(status) && status.outcomes.expected_until(least).is_some_and(|until| self.now < until);
-        // A small share can take long to get its first request, so a canary waits for as long as the app has requests.
-        let may_come = (!has_waited && (waiting > 0 || expects_request(COMPARE_FOR)))
-            || (declared.canary_step().is_some() && expects_request(RECENT_PERIOD));
-        if failed > 0 || may_come { ComparisonResult::Undecided } else { ComparisonResult::NotWorse }
+        let is_suspicious = has_failed_lately && (check.evidence.is_suspicious() || excess >= SUSPICIOUS_EXCESS);
+        if needs_success || is_suspicious { ComparisonResult::Undecided } else { ComparisonResult::NotWorse }
     }
 
-    /// Returns the requests in the newest revision, unless the app's requests are too long to wait for.
-    fn overdue_requests(&self, declared: &App, status: &AppStatus) -> u32 {
-        if !is_quick(status) {
-            return 0;
+    /// Returns whether the newest revision has had no success, although it has got requests or the app still gets some.
+    /// It never passes meanwhile, whatever the results of the previous revision are.
+    pub fn needs_success(&self, declared: &App) -> bool {
+        let Some(status) = self.state.apps.get(&declared.id) else { return false };
+        let check = &status.release;
+        if !check.lacks_success() {
+            return false;
         }
-        let newest = self.replicas_of(declared.id).filter(|(_, replica)| declared.current.runs_like(replica.revision));
-        newest.fold(0, |sum, (_, replica)| sum.saturating_add(replica.observed.requests))
+        // Requests that ended before the comparison must not delay the release for long.
+        let silence = if check.of_previous.requests > 0 { RECENT_PERIOD } else { COMPARE_FOR };
+        // An ingress of an earlier version reports no results, so no success would ever be known.
+        let Some(expected_until) = status.outcomes.expected_until(silence) else { return false };
+        check.totals.failed > 0 || check.busy_since.is_some() || self.now < expected_until
+    }
+
+    /// Returns whether a revision without a success has had enough requests and time, while the previous one worked.
+    fn fails_alone(&self, declared: &App, status: &AppStatus) -> bool {
+        let check = &status.release;
+        let is_over = |since: Option<Timestamp>| since.is_some_and(|since| self.now >= since + answer_timeout(status));
+        if !is_over(check.compared_since) {
+            return false;
+        }
+
+        let open = self.open_requests(declared);
+        let overdue = if is_over(check.busy_since) { open.newest } else { 0 };
+        let is_full = declared.current.spec.traffic.limit.is_some_and(|limit| overdue >= limit.into());
+        let has_had_enough = is_full || check.totals.failed.saturating_add(overdue) >= UNANSWERED_REQUESTS;
+
+        // In an outage of a shared database, the requests of the previous revision fail or hang too.
+        let OutcomeCounts { requests, failed, .. } = check.of_previous;
+        has_had_enough && failed.saturating_add(open.earlier) <= requests.saturating_sub(failed)
+    }
+
+    pub fn open_requests(&self, declared: &App) -> OpenRequests {
+        let mut open = OpenRequests::default();
+        for (_, replica) in self.replicas_of(declared.id) {
+            let sum = if declared.current.runs_like(replica.revision) { &mut open.newest } else { &mut open.earlier };
+            *sum += u64::from(replica.observed.requests);
+        }
+        open
     }
 
     /// Returns whether the newest revision has had requests for less than [`COMPARE_FOR`].
@@ -160,9 +188,11 @@ impl ClusterView<'_> {
     }
 }
 
-fn is_quick(status: &AppStatus) -> bool {
-    let usual = status.outcomes.of_good_revision.counts().mean_time();
-    usual.is_some_and(|usual| usual.0.saturating_mul(UNANSWERED_REQUESTS.into()) < RECENT_PERIOD.0)
+/// Returns how long a new revision may take for its first success: three times the usual duration, and at least
+/// `RECENT_PERIOD`.
+fn answer_timeout(status: &AppStatus) -> Millis {
+    let usual = status.outcomes.of_good_revision.counts().mean_time().unwrap_or_default();
+    RECENT_PERIOD.max(Millis(usual.0.saturating_mul(3)))
 }
 
 /// Returns the chi-squared statistic of all failures of both revisions. Over many requests it finds rates that

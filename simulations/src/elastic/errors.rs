@@ -76,6 +76,34 @@ pub fn release_broken_revision(seed: u64) -> Result<ReleaseOutcome, String> {
     Ok(outcome)
 }
 
+/// Releases a revision while a shared database is away for up to two minutes. With odd seeds, the revision also fails
+/// every request afterwards. The leader may change.
+///
+/// # Errors
+/// The test has ended during the outage, or with the wrong result.
+pub fn release_during_outage(seed: u64) -> Result<(), String> {
+    let mut random = RandomStream::new(seed, "release during an outage");
+    let spec = fixed_app("web", random.between(1, 8) as u32);
+    let is_broken = seed % 2 == 1;
+    let load = RequestLoad { broken_revision: is_broken.then_some(NEW), ..draw_load(&mut random) };
+    let mut flow = start(seed, &spec, random.between(1, 3), load, random);
+    let seconds = flow.random.between(20, 120);
+    let fails_after = Millis(flow.random.pick(&[1, 3_000]).unwrap_or(1));
+    flow.load.outage = Some((flow.cluster.now..flow.cluster.now + Millis(1_000 * seconds), fails_after));
+
+    apply_change(&mut flow, spec);
+    let first_part = flow.random.between(1, seconds - 1);
+    flow.run(first_part);
+    if flow.random.permille(500) {
+        flow.cluster.change_leader(true);
+    }
+    flow.run(seconds - first_part);
+    require(declared(&flow).needs_trial(), "the test has ended during the outage")?;
+
+    let outcome = finish_test(&mut flow)?;
+    require(outcome.was_stopped == is_broken, &format!("the result is wrong: {outcome:?}"))
+}
+
 /// Lets one replica fail every request. Returns how many fail until it is replaced.
 ///
 /// # Errors
@@ -178,6 +206,10 @@ fn apply_change(flow: &mut SingleRequests, mut spec: AppSpec) {
 
 fn release(flow: &mut SingleRequests, spec: AppSpec) -> Result<ReleaseOutcome, String> {
     apply_change(flow, spec);
+    finish_test(flow)
+}
+
+fn finish_test(flow: &mut SingleRequests) -> Result<ReleaseOutcome, String> {
     let is_stopped = |flow: &SingleRequests| matches!(declared(flow).rollout, RolloutPhase::Stopped(_));
     let seconds = flow.run_until(MOST_SECONDS, |flow| is_stopped(flow) || !declared(flow).is_on_trial());
     let seconds = seconds.ok_or("the revision is still being tested")?;

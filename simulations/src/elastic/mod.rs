@@ -17,7 +17,10 @@ mod scenarios;
 mod traffic;
 mod volume_releases;
 
-pub use errors::{ReleaseOutcome, break_one_replica, promote_canary, release_broken_revision, release_good_revision};
+pub use errors::{
+    ReleaseOutcome, break_one_replica, promote_canary, release_broken_revision, release_during_outage,
+    release_good_revision,
+};
 pub use faults::{FaultRunCounts, run_with_faults};
 pub use full_releases::release_on_full_cluster;
 pub use large_wakes::wake_beside_small_servers;

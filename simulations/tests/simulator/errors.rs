@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use bellows_sim::elastic::{break_one_replica, promote_canary, release_broken_revision, release_good_revision};
+use bellows_sim::elastic::{
+    break_one_replica, promote_canary, release_broken_revision, release_during_outage, release_good_revision,
+};
 
 fn run<T>(seeds: Range<u64>, scenario: fn(u64) -> Result<T, String>) -> Vec<T> {
     seeds.map(|seed| scenario(seed).unwrap_or_else(|failure| panic!("seed {seed}: {failure}"))).collect()
@@ -29,4 +31,9 @@ fn a_broken_replica_is_ejected_and_replaced() {
 #[test]
 fn canaries_get_their_shares_from_zero_and_under_a_new_leader() {
     assert_eq!(run(0..40, promote_canary).len(), 40);
+}
+
+#[test]
+fn a_revision_is_judged_only_after_an_outage() {
+    assert_eq!(run(0..40, release_during_outage).len(), 40);
 }

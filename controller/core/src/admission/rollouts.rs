@@ -78,6 +78,12 @@ pub(super) fn returning_secrets(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<S
 
 pub(super) fn skipped_canary(view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
     let app = view.model.app_named(spec).filter(|_| !spec.release.canary.is_empty())?;
-    (app.has_no_trial() && !app.current.spec.runs_same(spec))
-        .then(|| "this rollout has no canary steps, because the previous revision must stop first".to_owned())
+    let cause = if app.has_no_trial() {
+        "the previous revision must stop first"
+    } else if !app.could_take_requests(spec) {
+        "it changes a port that gets requests"
+    } else {
+        return None;
+    };
+    (!app.current.spec.runs_same(spec)).then(|| format!("this rollout has no canary steps, because {cause}"))
 }

@@ -1,7 +1,7 @@
 //! What the log records about a revision that is not known to work yet.
 
 use bellows_types::Timestamp;
-use bellows_types::app::{AppSpec, CanaryStep};
+use bellows_types::app::{AppSpec, CanaryStep, Port};
 use serde::{Deserialize, Serialize};
 
 use super::App;
@@ -48,7 +48,17 @@ impl App {
         let good = &self.serving().spec;
         let is_restart =
             spec.restarts != good.restarts && good.runs_same(&AppSpec { restarts: good.restarts, ..*spec.clone() });
-        if is_restart { &[] } else { &spec.release.canary }
+        if is_restart || !self.could_take_requests(spec) { &[] } else { &spec.release.canary }
+    }
+
+    /// Returns whether a test replica of `next` has the ports to which the ingresses send requests. These stay the ports
+    /// of the serving revision until the test is over.
+    pub fn could_take_requests(&self, next: &AppSpec) -> bool {
+        let serving = &self.serving().spec;
+        let routes = &serving.traffic.routes;
+        let is_used = |old: &&Port| routes.is_empty() || routes.iter().any(|route| route.port == old.port);
+        let is_kept = |old: &Port| next.ports.iter().any(|new| new.port == old.port && new.protocol == old.protocol);
+        serving.ports.iter().filter(is_used).all(is_kept)
     }
 
     /// Returns the step whose share is in force.

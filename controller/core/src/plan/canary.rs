@@ -25,6 +25,7 @@ use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot};
 /// Stops a rollout that does worse, and repeats a proposal that may have been dropped. Call it before the test replicas
 /// are planned.
 pub fn follow_up(ctx: &mut LeaderContext<'_>, declared: &App) {
+    note_open_requests(ctx, declared);
     let view = ctx.view();
     if view.needs_trial(declared)
         && let ComparisonResult::Worse(why) = view.compare_revisions(declared)
@@ -35,6 +36,15 @@ pub fn follow_up(ctx: &mut LeaderContext<'_>, declared: &App) {
     let proposed = ctx.state.apps.get(&declared.id).and_then(|status| status.release.proposed.clone());
     if let Some((phase, _)) = proposed.filter(|(_, at)| ctx.now >= *at + REPEAT_AFTER) {
         propose_now(ctx, declared, phase);
+    }
+}
+
+/// A canary can get its first request long after its comparison has begun, so that request is timed separately.
+fn note_open_requests(ctx: &mut LeaderContext<'_>, declared: &App) {
+    if ctx.state.apps.get(&declared.id).is_some_and(|status| status.release.lacks_success()) {
+        let is_busy = ctx.view().open_requests(declared).newest > 0;
+        let check = &mut ctx.state.apps.entry(declared.id).or_default().release;
+        check.busy_since = is_busy.then(|| check.busy_since.unwrap_or(ctx.now));
     }
 }
 
@@ -80,7 +90,8 @@ pub(super) fn begin_comparison(ctx: &mut LeaderContext<'_>, declared: &App, read
     let spec = &declared.current.spec;
     let is_request_expected = status.outcomes.expected_until(COMPARE_FOR).is_some_and(|until| until >= ready_since);
     let has_requests = status.requests.held > 0 || is_request_expected;
-    if has_requests && spec.has_http_port() && !spec.release.ignores_errors {
+    let can_answer = spec.has_http_port() && declared.could_take_requests(spec);
+    if has_requests && can_answer && !spec.release.ignores_errors {
         status.release.compared_since.get_or_insert(ctx.now);
     }
 }

@@ -12,6 +12,8 @@ pub struct ReleaseCheck {
     pub previous: Option<RevisionNumber>,
     /// Since when it gets requests that are compared with those of the previous revision.
     pub compared_since: Option<Timestamp>,
+    /// Since when it has had open requests without a break. It is kept up to date only until the first success.
+    pub busy_since: Option<Timestamp>,
     pub evidence: ErrorEvidence,
     pub latest: LatestOutcomes,
     /// When it last failed a request.
@@ -37,6 +39,11 @@ pub struct ReleaseCheck {
 }
 
 impl ReleaseCheck {
+    /// Returns whether it is being compared, and no request has succeeded yet.
+    pub fn lacks_success(&self) -> bool {
+        self.compared_since.is_some() && self.totals.requests == self.totals.failed
+    }
+
     pub fn has_never_run(&self) -> bool {
         self.starts == Some(0)
     }

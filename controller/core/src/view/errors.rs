@@ -17,6 +17,7 @@ use crate::model::{App, with_tenant_flag};
 const LEAST_FAILURES: u64 = 5;
 const HIGH_ERROR_PERCENT: u64 = 5;
 const MAX_EXPLAINED_REPLICAS: usize = 10;
+const WAITS_FOR_SUCCESS: &str = "waits for a request that succeeds (`stop_on_errors: false` skips that)";
 
 impl View<'_> {
     /// Returns the results of the last 30 to 60 seconds.
@@ -121,8 +122,7 @@ impl View<'_> {
         };
         let (RolloutPhase::Canary { step, since }, Some(current)) = (&declared.rollout, declared.canary_step()) else {
             status.release.compared_since.filter(|_| status.counts.canary_ready > 0)?;
-            let has_answered = status.release.totals.requests > status.release.totals.failed;
-            let state = if has_answered { "gets requests" } else { "waits for a request that succeeds" };
+            let state = if status.release.lacks_success() { WAITS_FOR_SUCCESS } else { "gets requests" };
             let text = format!("revision {number} is being tested: its test replica {state}{results}");
             return Some(Reason::new("on_trial", text));
         };
@@ -132,8 +132,8 @@ impl View<'_> {
             _ if *step as usize >= steps => "until its replicas are ready".to_owned(),
             None => format!("until `bellows promote {name}`"),
             Some(end) if self.now() < end => format!("for another {}", end - self.now()),
-            Some(_) if status.release.totals.requests == 0 => {
-                format!("until it has answered one, or until `bellows promote {name}`")
+            Some(_) if status.release.lacks_success() => {
+                format!("until one has succeeded, or until `bellows promote {name}`")
             }
             Some(_) => "until its results are clear".to_owned(),
         };
@@ -168,9 +168,12 @@ impl View<'_> {
         if let Some(Reason { code, text }) = self.rollout_trouble(declared) {
             return Some(if code == "waiting" { Settled::NotYet(text) } else { Settled::Failed(text) });
         }
-        let is_open = !declared.is_on_trial() && !self.cluster()?.has_passed_comparison(declared);
-        is_open
-            .then(|| Settled::NotYet(format!("the errors of revision {} are being checked", declared.current.number)))
+        let cluster = self.cluster()?;
+        if declared.is_on_trial() || cluster.has_passed_comparison(declared) {
+            return None;
+        }
+        let state = if cluster.needs_success(declared) { WAITS_FOR_SUCCESS } else { "is being checked for errors" };
+        Some(Settled::NotYet(format!("revision {} {state}", declared.current.number)))
     }
 }
 

@@ -13,6 +13,8 @@ use bellows_types::{AppSpec, Millis, Permille};
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, digest, resources};
 
+mod first_success;
+
 const NODE: NodeId = NodeId(1);
 
 fn web(image: &str) -> AppSpec {
