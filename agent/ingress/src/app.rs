@@ -71,7 +71,7 @@ impl AppIngress {
         if state.removed {
             return Err(Unavailable::AppRemoved);
         }
-        let (request, decision) = state.balancer.arrive_in(now, Bytes(bytes as u64), session);
+        let (request, decision) = state.balancer.arrive(now, Bytes(bytes as u64), session);
         self.apply(state, request, decision, Vec::new())
     }
 

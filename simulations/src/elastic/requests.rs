@@ -105,7 +105,7 @@ impl SingleRequests {
         let expected_permille = self.load.per_second * STEP_MS;
         for _ in 0..expected_permille / 1_000 + u64::from(self.random.permille(expected_permille % 1_000)) {
             let Some(node) = self.random.pick(&nodes) else { return };
-            let decision = self.balancer(node).arrive(now, Bytes(0)).1;
+            let decision = self.balancer(node).arrive(now, Bytes(0), None).1;
             self.carry_out(node, decision);
         }
         for node in nodes {

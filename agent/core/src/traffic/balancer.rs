@@ -21,6 +21,7 @@ use super::meter::RequestMeter;
 use super::route_table::RoutedApp;
 use super::sharing::{Sharing, StartingReplicas};
 use super::update::{BackendUpdate, LocalReplica, Owner, RoutedReplica, TrafficPolicy};
+use super::wake::WAKE_TIMEOUT;
 use super::{Demand, RejectedRequests};
 use crate::ids::{AppId, ReplicaId};
 use crate::units::{Bytes, Timestamp};
@@ -64,12 +65,7 @@ pub struct AppBalancer {
 
 impl AppBalancer {
     /// Decides about a new request. `bytes` is the memory that it occupies while it is held.
-    pub fn arrive(&mut self, now: Timestamp, bytes: Bytes) -> (TrackedRequest, RequestDecision) {
-        self.arrive_in(now, bytes, None)
-    }
-
-    /// The same, for a request that may belong to a sticky session.
-    pub fn arrive_in(
+    pub fn arrive(
         &mut self,
         now: Timestamp,
         bytes: Bytes,
@@ -251,7 +247,7 @@ impl AppBalancer {
         let expiry = self.queue.next_expiry(&self.policy.hold)?;
         let retry = self.backends.values().filter_map(|backend| backend.retry_at);
         let unrouted = self.queue.first_in(Lane::Unrouted).and_then(|ticket| self.queue.get(ticket));
-        let retry = retry.chain(unrouted.map(|request| request.since + lanes::ROUTE_WAIT));
+        let retry = retry.chain(unrouted.map(|request| request.since + WAKE_TIMEOUT));
         let retry = retry.chain(self.sharing.ends_at()).filter(|at| *at > now).min();
         Some(retry.map_or(expiry, |at| at.min(expiry)))
     }

@@ -124,7 +124,7 @@ mod tests {
             balancer.set_app(NOW, db(1, 5, 1));
             for _ in 0..2 {
                 assert_eq!(
-                    balancer.arrive(NOW, Bytes(0)).1 == RequestDecision::Forward(replica.replica),
+                    balancer.arrive(NOW, Bytes(0), None).1 == RequestDecision::Forward(replica.replica),
                     eligible,
                     "{replica:?}"
                 );
@@ -147,10 +147,10 @@ mod tests {
         balancer.set_app(NOW, db(1, 5, 2));
         balancer.update(NOW, BackendUpdate { full: true, replicas: vec![on(2), on(3)], ..BackendUpdate::default() });
         for _ in 0..2 {
-            assert_eq!(balancer.arrive(NOW, Bytes(0)).1, RequestDecision::Forward(on(2).replica));
+            assert_eq!(balancer.arrive(NOW, Bytes(0), None).1, RequestDecision::Forward(on(2).replica));
         }
         balancer.set_app(NOW, db(1, 6, 4));
-        assert_eq!(balancer.arrive(NOW, Bytes(0)).1, RequestDecision::Hold);
+        assert_eq!(balancer.arrive(NOW, Bytes(0), None).1, RequestDecision::Hold);
         let dequeued = balancer.set_app(NOW, db(1, 7, 3));
         assert_eq!(dequeued[0].decision, RequestDecision::Forward(on(3).replica));
     }

@@ -8,7 +8,8 @@ use super::update::{Owner, TrafficPolicy};
 use crate::ids::ReplicaId;
 use crate::units::{Millis, Timestamp};
 
-/// Longest wait of a request for the wake of a replica. It is shorter than the time that other nodes wait for an admission.
+/// Longest wait of a request for the wake of a replica, or for the route to the replica of its sticky session. It is
+/// shorter than the time that other nodes wait for an admission.
 pub const WAKE_TIMEOUT: Millis = Millis(1_000);
 /// Requests that share one wake if the app has neither a concurrency target nor a limit.
 const DEFAULT_TARGET: u32 = 8;

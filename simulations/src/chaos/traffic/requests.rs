@@ -65,7 +65,7 @@ impl Simulation {
         };
         let (tracked, decision) = self.with_balancer(origin, id, |balancer, now| {
             caller.into_iter().for_each(|caller| balancer.note_caller(now, caller));
-            balancer.arrive(now, agent::Bytes(0))
+            balancer.arrive(now, agent::Bytes(0), None)
         });
         self.traffic.last_request += 1;
         let number = self.traffic.last_request;

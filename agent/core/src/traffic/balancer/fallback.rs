@@ -76,7 +76,7 @@ mod tests {
         let mut balancer = balancer.clone();
         let mut used = BTreeSet::new();
         for _ in 0..8 {
-            if let RequestDecision::Forward(replica) = balancer.arrive(NOW, Bytes(0)).1 {
+            if let RequestDecision::Forward(replica) = balancer.arrive(NOW, Bytes(0), None).1 {
                 used.insert(replica.counter);
                 balancer.done(NOW, replica, RequestOutcome::Answered);
             }
@@ -104,7 +104,7 @@ mod tests {
     fn it_takes_held_requests_up_to_its_limit() {
         let mut balancer = AppBalancer::default();
         for _ in 0..2 {
-            assert_eq!(balancer.arrive(NOW, Bytes(0)).1, RequestDecision::Hold);
+            assert_eq!(balancer.arrive(NOW, Bytes(0), None).1, RequestDecision::Hold);
         }
         let dequeued = balancer.set_app(NOW, app(&[1]).into());
         assert_eq!(Vec::from_iter(dequeued.into_iter().map(|one| one.decision)), [RequestDecision::Forward(id(1))]);

@@ -8,10 +8,7 @@ use crate::traffic::affinity::{Lane, RequestAffinity, StickySession, weight};
 use crate::traffic::backend::Backend;
 use crate::traffic::balance::{ChoiceTerms, choose};
 use crate::traffic::wake::{WAKE_TIMEOUT, choose_standby};
-use crate::units::{Millis, Timestamp};
-
-/// How long a request waits for the leader to name the replica of its session. The same reports tell of a wake.
-pub(super) const ROUTE_WAIT: Millis = WAKE_TIMEOUT;
+use crate::units::Timestamp;
 
 impl AppBalancer {
     /// `since` is the request's arrival.
@@ -34,7 +31,7 @@ impl AppBalancer {
         match affinity.session {
             None => self.lane_by_share(affinity.draw, is_usable),
             Some(StickySession::Replica(id)) if self.backends.get(&id).is_some_and(is_usable) => Lane::Replica(id),
-            Some(session) if now < since + ROUTE_WAIT && self.may_lack_route(session, since) => Lane::Unrouted,
+            Some(session) if now < since + WAKE_TIMEOUT && self.may_lack_route(session, since) => Lane::Unrouted,
             Some(StickySession::Replica(_)) => self.lane_by_share(affinity.draw, is_usable),
             Some(StickySession::Key(key)) => {
                 let lane = self.lane_by_share(affinity.draw, is_usable);
@@ -113,7 +110,7 @@ impl AppBalancer {
     /// replica sooner.
     fn may_lack_route(&self, session: StickySession, since: Timestamp) -> bool {
         if !self.has_report {
-            return self.unreported_since.is_some_and(|first_request| since < first_request + ROUTE_WAIT);
+            return self.unreported_since.is_some_and(|first_request| since < first_request + WAKE_TIMEOUT);
         }
         matches!(session, StickySession::Replica(id) if id > self.newest_routed)
     }

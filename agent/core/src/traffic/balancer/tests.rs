@@ -49,7 +49,7 @@ pub(super) fn app(policy: TrafficPolicy, replicas: u64) -> AppBalancer {
 }
 
 fn arrive(app: &mut AppBalancer, ms: u64) -> (TrackedRequest, RequestDecision) {
-    app.arrive(at(ms), Bytes(100))
+    app.arrive(at(ms), Bytes(100), None)
 }
 
 pub(super) fn forwarded_to(app: &mut AppBalancer, ms: u64) -> Option<u64> {
@@ -173,10 +173,10 @@ fn a_caller_is_reported_for_a_second_or_while_its_call_is_queued() {
 fn the_queue_is_limited_in_number_bytes_and_time() {
     let hold = HoldLimits { requests: 2, bytes: Bytes(250), time: Millis(50), ..HoldLimits::default() };
     let mut app = app(TrafficPolicy { hold, ..TrafficPolicy::default() }, 0);
-    assert_eq!(app.arrive(at(0), Bytes(200)).1, RequestDecision::Hold);
-    assert_eq!(app.arrive(at(1), Bytes(51)).1, RequestDecision::Reject(Unavailable::QueueBytesFull(Bytes(250))));
-    assert_eq!(app.arrive(at(2), Bytes(50)).1, RequestDecision::Hold);
-    assert_eq!(app.arrive(at(3), Bytes(0)).1, RequestDecision::Reject(Unavailable::QueueFull(2)));
+    assert_eq!(app.arrive(at(0), Bytes(200), None).1, RequestDecision::Hold);
+    assert_eq!(app.arrive(at(1), Bytes(51), None).1, RequestDecision::Reject(Unavailable::QueueBytesFull(Bytes(250))));
+    assert_eq!(app.arrive(at(2), Bytes(50), None).1, RequestDecision::Hold);
+    assert_eq!(app.arrive(at(3), Bytes(0), None).1, RequestDecision::Reject(Unavailable::QueueFull(2)));
     assert_eq!(app.tick(at(49)), []);
     let [over] = &app.tick(at(50))[..] else { panic!("one request is overdue") };
     let RequestDecision::Reject(why) = &over.decision else { panic!("it is rejected") };
@@ -359,7 +359,7 @@ impl Model {
         let now = at(self.now);
         match step {
             TestStep::Arrive => {
-                let (request, decision) = app.arrive(now, Bytes(10));
+                let (request, decision) = app.arrive(now, Bytes(10), None);
                 self.decided(request, decision);
             }
             TestStep::Done(n) if !self.in_flight.is_empty() => {
@@ -411,7 +411,7 @@ proptest! {
 fn only_requests_of_own_clients_count_as_forwarded() {
     let mut app = AppBalancer::default();
     app.update_local(at(0), ready(1));
-    app.arrive(at(0), Bytes(0));
+    app.arrive(at(0), Bytes(0), None);
     assert_eq!(app.admit(at(0), id(1)), Admission::Admitted);
     assert_eq!((app.demand().forwarded, app.in_flight(id(1))), (1, 2));
     app.admitted_done(at(1), id(1), RequestOutcome::Answered);

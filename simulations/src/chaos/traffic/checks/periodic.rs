@@ -150,7 +150,7 @@ impl Simulation {
         };
         let reaches_a_replica = |server: usize| {
             let now = self.servers[server].clock(self.now);
-            let (_, decision) = self.servers[server].ingress.new_balancer(now, id).arrive(now, Bytes(0));
+            let (_, decision) = self.servers[server].ingress.new_balancer(now, id).arrive(now, Bytes(0), None);
             self.traffic.programs.keys().any(|(replica, _)| decision == RequestDecision::Forward(*replica))
         };
         let is_judged = self.is_undisturbed(self.now) && !app.record.was_changed;

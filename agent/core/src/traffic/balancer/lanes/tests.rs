@@ -18,7 +18,7 @@ fn receiver(decision: RequestDecision) -> Option<u64> {
 }
 
 fn with_cookie(app: &mut AppBalancer, ms: u64, replica: u64) -> Option<u64> {
-    receiver(app.arrive_in(at(ms), Bytes(0), Some(StickySession::Replica(id(replica)))).1)
+    receiver(app.arrive(at(ms), Bytes(0), Some(StickySession::Replica(id(replica)))).1)
 }
 
 fn canary(counter: u64) -> RoutedReplica {
@@ -69,7 +69,7 @@ fn a_new_replica_moves_only_its_own_part_of_the_header_sessions() {
         let mut app = AppBalancer::default();
         report(&mut app, &TrafficPolicy::default(), (1..=replicas).map(remote).collect());
         let session = |user: u32| Some(StickySession::of_header(&format!("user-{user}")));
-        (0..1_000).map(|user| receiver(app.arrive_in(at(0), Bytes(0), session(user)).1)).collect()
+        (0..1_000).map(|user| receiver(app.arrive(at(0), Bytes(0), session(user)).1)).collect()
     };
     let moved: Vec<_> = placed(3).into_iter().zip(placed(4)).filter(|(before, after)| before != after).collect();
     assert!(moved.iter().all(|(_, after)| *after == Some(4)));

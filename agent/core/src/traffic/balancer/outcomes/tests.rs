@@ -8,7 +8,7 @@ use crate::units::Bytes;
 /// replica.
 fn send(app: &mut AppBalancer, ms: u64, page: &str, session: Option<u64>, fails: impl Fn(u64) -> bool) -> u64 {
     let sticky = session.map(|replica| StickySession::Replica(id(replica % 10)));
-    let RequestDecision::Forward(replica) = app.arrive_in(at(ms), Bytes(0), sticky).1 else { panic!("it is held") };
+    let RequestDecision::Forward(replica) = app.arrive(at(ms), Bytes(0), sticky).1 else { panic!("it is held") };
     let kind = if fails(replica.counter) { ResultKind::Failure } else { ResultKind::Success };
     let key = RequestKey::new(page, session.map(|session| session.to_string()).as_deref());
     app.record(at(ms), RequestResult { replica, key, sent_at: at(ms), kind });

@@ -43,7 +43,7 @@ fn app(policy: TrafficPolicy, local: &[LocalReplica], routed: &[RoutedReplica]) 
 
 /// Returns the replica of each of `count` new requests, or `-` for one that is held.
 fn send(app: &mut AppBalancer, ms: u64, count: usize) -> String {
-    let send_one = |_| match app.arrive(at(ms), Bytes(0)).1 {
+    let send_one = |_| match app.arrive(at(ms), Bytes(0), None).1 {
         RequestDecision::Forward(replica) => replica.counter.to_string(),
         _ => "-".to_owned(),
     };
@@ -125,7 +125,7 @@ fn requests_briefly_join_a_wake_that_waits_for_memory() {
 fn a_timeout_does_not_delay_a_replica_that_is_awake() {
     for is_report_first in [true, false] {
         let mut app = app(policy(None, None), &[standby(1)], &[]);
-        let (mut request, _) = app.arrive(NOW, Bytes(0));
+        let (mut request, _) = app.arrive(NOW, Bytes(0), None);
         if is_report_first {
             app.update_local(at(1_000), awake(1));
         }
@@ -142,7 +142,7 @@ fn a_timeout_does_not_delay_a_replica_that_is_awake() {
 fn the_hold_time_ends_a_request_whose_replicas_never_wake() {
     let hold = HoldLimits { time: Millis(1_500), ..HoldLimits::default() };
     let mut app = app(TrafficPolicy { hold, ..TrafficPolicy::default() }, &[standby(1), standby(2)], &[]);
-    let (mut request, _) = app.arrive(NOW, Bytes(0));
+    let (mut request, _) = app.arrive(NOW, Bytes(0), None);
     let second = app.declined(at(1_000), &mut request, id(1), DeclineReason::NotWoken);
     assert_eq!(second.0, RequestDecision::Forward(id(2)));
     let third = app.declined(at(2_000), &mut request, id(2), DeclineReason::NotWoken);
