@@ -12,8 +12,8 @@
 
 use bellows_types::{Reason, Timestamp, feature_level};
 
+use super::REPEAT_AFTER;
 use super::conditions::check_again;
-use super::rollback::REPEAT_AFTER;
 use crate::comparison::{COMPARE_FOR, ComparisonResult};
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::EventKind;

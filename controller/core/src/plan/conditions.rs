@@ -13,7 +13,7 @@ use crate::model::runs::{RunStep, RunTrigger};
 use crate::placement::succession::fits_beside_volumes;
 use crate::state::replica::{Reachability, ReplicaRole};
 
-/// An app that waits for another one is planned at each multiple of this, so that it has one timer however often it is planned.
+/// A waiting app is planned at each multiple of this, so that it has one timer however often it is planned.
 const CHECK_EVERY_MS: u64 = 200;
 
 pub fn advance(ctx: &mut LeaderContext<'_>, declared: &App) {

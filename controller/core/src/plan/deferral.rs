@@ -5,9 +5,10 @@
 //! start of the newest revision never returns.
 
 use bellows_types::capacity::LATE_AFTER;
-use bellows_types::{AppSpec, ExitStatus, RevisionNumber, Timestamp, feature_level};
+use bellows_types::{AppSpec, ExitStatus, RevisionNumber, feature_level};
 
 use super::canary::{propose, stop};
+use super::conditions::check_again;
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::command::Change;
 use crate::model::rollout::RolloutPhase;
@@ -30,8 +31,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, declared: &App) {
         if counts.current_ready > 0 || !declared.stops_first() || fits_beside_volumes(&view, declared) {
             return propose(ctx, declared, RolloutPhase::Testing);
         }
-        let every = ctx.limits.retry_unplaced_every.0;
-        return ctx.plan_at(declared.id, Timestamp((ctx.now.0 + 1).next_multiple_of(every)));
+        return check_again(ctx, declared);
     }
     if counts.staying() + counts.held + counts.lost > 0 {
         return;

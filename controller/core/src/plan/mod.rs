@@ -32,8 +32,13 @@ pub mod workers;
 
 use std::cmp::Reverse;
 
+use bellows_types::Millis;
+
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
+
+/// A proposal about a rollout or a run can be dropped, or refused because its app has changed meanwhile.
+const REPEAT_AFTER: Millis = Millis(2_000);
 
 /// Plans every app that changed. Without a quorum nothing may be ordered: the apps stay marked.
 pub fn plan_changed_apps(ctx: &mut LeaderContext<'_>) {

@@ -1,8 +1,9 @@
 //! Enforces `rollback_after`.
 
 use bellows_types::app::Scale;
-use bellows_types::{AppSpec, Millis, Reason};
+use bellows_types::{AppSpec, Reason};
 
+use super::REPEAT_AFTER;
 use super::service::postpone_for_newer_data;
 use crate::admission::ports::split_taken_routes;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
@@ -10,9 +11,6 @@ use crate::effect::EventKind;
 use crate::ids::AppId;
 use crate::model::command::Change;
 use crate::model::{App, Revision, callers};
-
-/// The proposal is refused if the app or one of its routes changes before it is committed.
-pub(super) const REPEAT_AFTER: Millis = Millis(2_000);
 
 /// Returns to the last good revision when the trial has lasted for `rollback_after`.
 pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {

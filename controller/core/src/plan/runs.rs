@@ -7,7 +7,7 @@ use bellows_types::{AppId, AppSpec, ExitStatus, Millis, NodeId, Reason, Revision
 
 use super::conditions::check_again;
 use super::retire::{self, is_retirable};
-use super::{deferral, drains, start};
+use super::{REPEAT_AFTER, deferral, drains, start};
 use crate::autoscale::quota;
 use crate::context::{ClusterView, LeaderContext};
 use crate::limits::Limits;
@@ -17,8 +17,6 @@ use crate::model::{App, TerminatedReplica};
 use crate::state::placement::StartReason;
 use crate::state::replica::{OwnershipStatus, Reachability, Replica, RetirementCause};
 
-/// A proposal can be dropped.
-const REPEAT_AFTER: Millis = Millis(2_000);
 /// An attempt on a silent node counts as failed after this. The upgrade of an agent takes less, and the process outlives that.
 const GIVE_UP_AFTER: Millis = Millis(120_000);
 const FIRST_RETRY_AFTER: Millis = Millis(2_000);
