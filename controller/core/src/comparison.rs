@@ -34,7 +34,7 @@ pub enum ComparisonResult {
 
 /// The requests that an app's replicas work on, by revision.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct OpenRequests {
+pub struct RequestsByRevision {
     pub newest: u64,
     pub earlier: u64,
 }
@@ -121,8 +121,8 @@ impl ClusterView<'_> {
         has_had_enough && failed.saturating_add(open.earlier) <= requests.saturating_sub(failed)
     }
 
-    pub fn open_requests(&self, declared: &App) -> OpenRequests {
-        let mut open = OpenRequests::default();
+    pub fn open_requests(&self, declared: &App) -> RequestsByRevision {
+        let mut open = RequestsByRevision::default();
         for (_, replica) in self.replicas_of(declared.id) {
             let sum = if declared.current.runs_like(replica.revision) { &mut open.newest } else { &mut open.earlier };
             *sum += u64::from(replica.observed.requests);
