@@ -22,6 +22,8 @@ use super::{http2, tcp};
 
 impl IngressWorker {
     pub(super) fn serve(self: Rc<Self>, stream: TcpStream, client: IpAddr, entry: EntryPoint) {
+        // The thread may not have been woken for the latest change yet. A new connection must see that change.
+        self.update_routes();
         let guard = ConnectionGuard::new(self.clone());
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "a connection was closed at once");

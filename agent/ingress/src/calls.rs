@@ -37,8 +37,6 @@ impl IngressWorker {
     pub(super) async fn receive_calls_of_agent(self: Rc<Self>) {
         loop {
             for connection in self.state.callers.take_connections().await {
-                // The agent has sent the called app before the call.
-                self.update_routes();
                 self.clone().serve_passed(connection);
             }
         }

@@ -231,6 +231,8 @@ impl Ingress {
     }
 
     /// Applies changed routes. With `full`, apps that are not in `changed` are removed.
+    ///
+    /// New connections see the change as soon as this returns, and open ones shortly afterwards.
     pub fn update_routes(&self, full: bool, changed: Vec<RoutedApp>, removed: &[AppId]) {
         let changed = changed.into_iter().map(Arc::new).collect();
         self.state.update_routes(RouteChange { full, changed, removed: removed.to_vec() });

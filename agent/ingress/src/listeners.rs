@@ -112,8 +112,6 @@ impl IngressWorker {
     pub(super) async fn receive_connections(self: Rc<Self>) {
         let Some(mut connections) = self.state.thread_balance.take_receiver(self.number) else { return };
         while let Some(connection) = connections.recv().await {
-            // The thread that accepted it may have newer routes, such as those of its port.
-            self.update_routes();
             self.clone().serve_passed(connection);
         }
     }

@@ -69,5 +69,6 @@ fn small_data_frames_count_with_their_content() {
             response.await.expect("a response").status().as_u16()
         })
     };
-    wait_until(|| status(LIMIT + 1) == 413 && status(LIMIT) == 200);
+    assert_eq!(status(LIMIT + 1), 413);
+    assert_eq!(status(LIMIT), 200);
 }

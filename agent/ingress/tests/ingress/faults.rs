@@ -51,18 +51,7 @@ fn a_body_above_the_limit_causes_413() {
     let mut node = TestNode::new(server.port, TrafficPolicy::default());
     node.set_max_body(500);
     node.set_replica(1, false);
-    let by_length = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 501\r\n\r\nbeginning";
-    let until = std::time::Instant::now() + TEST_TIMEOUT;
-    let response = loop {
-        let mut stream = node.connect();
-        stream.write_all(by_length).expect("sent");
-        stream.set_read_timeout(Some(Duration::from_millis(200))).expect("a read timeout");
-        let mut response = String::new();
-        if stream.read_to_string(&mut response).is_ok() {
-            break response;
-        }
-        assert!(std::time::Instant::now() < until, "both threads know of the bound");
-    };
+    let response = node.send_raw(b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 501\r\n\r\nbeginning");
     assert!(
         response.starts_with("HTTP/1.1 413 Content Too Large\r\n") && response.ends_with("limit of this route\n"),
         "{response}"

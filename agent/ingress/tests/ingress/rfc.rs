@@ -7,8 +7,7 @@ use bellows_agent_core::Millis;
 use bellows_agent_core::traffic::{BackendUpdate, Protocol, RouteTimeouts, TrafficPolicy};
 use bellows_ingress::{IngressConfig, Timeouts};
 
-use crate::http1::wait_until;
-use crate::support::{APP, Server, TestNode, free_port, hold_policy, read_all, read_bytes, read_header, replica_id};
+use crate::support::{APP, Server, TestNode, free_port, hold_policy, read_all, read_header, replica_id};
 
 fn echo_node() -> TestNode {
     let server = Server::echo(1);
@@ -113,7 +112,7 @@ fn a_client_that_sends_its_whole_request_first_reads_an_early_response() {
     };
     assert!(upload(&node).starts_with("HTTP/1.1 401 "));
     node.set_max_body(1_000);
-    wait_until(|| upload(&node).starts_with("HTTP/1.1 413 "));
+    assert!(upload(&node).starts_with("HTTP/1.1 413 "));
 }
 
 #[test]
@@ -158,7 +157,7 @@ fn a_stream_may_pause_for_longer_than_the_response_timeout() {
     node.set_replica(1, false);
     assert!(node.get("/").ends_with("3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n"));
     node.set_timeouts(RouteTimeouts { idle: Some(Millis(250)), ..RouteTimeouts::default() });
-    wait_until(|| node.get("/").ends_with("3\r\none\r\n"));
+    assert!(node.get("/").ends_with("3\r\none\r\n"));
 }
 
 #[test]
@@ -173,16 +172,11 @@ fn a_route_limits_the_time_of_requests_and_idle_connections() {
     node.set_replica(1, false);
     let short = Some(Millis(300));
     node.set_timeouts(RouteTimeouts { request: short, keep_alive: short, idle: None });
-    wait_until(|| {
-        let mut stream = node.connect();
-        stream.write_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n").expect("sent");
-        read_header(&mut stream);
-        read_bytes(&mut stream, 2);
-        stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a read timeout");
-        stream.read(&mut [0]).is_ok_and(|count| count == 0)
-    });
-    // Only now is it known that the timeouts apply. Without them, this request never ends.
-    wait_until(|| node.get("/slow").starts_with("HTTP/1.1 504 "));
+
+    let mut stream = node.connect();
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n").expect("sent");
+    assert!(read_all(&mut stream).starts_with("HTTP/1.1 "), "the ingress closes the idle connection");
+    assert!(node.get("/slow").starts_with("HTTP/1.1 504 "));
 }
 
 #[test]

@@ -129,19 +129,16 @@ impl TestNode {
         }
     }
 
-    /// Each thread applies the new limit on its own, shortly afterwards.
     pub fn set_max_body(&mut self, most: u64) {
         self.max_body = Some(Bytes(most));
         self.open();
     }
 
-    /// Like `set_max_body`.
     pub fn set_timeouts(&mut self, timeouts: RouteTimeouts) {
         self.timeouts = timeouts;
         self.open();
     }
 
-    /// Like `set_max_body`.
     pub fn set_sticky(&mut self, sticky: bellows_types::app::Sticky) {
         self.sticky = Some(sticky);
         self.open();
