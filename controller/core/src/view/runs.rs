@@ -191,8 +191,11 @@ fn with_stop_notice(declared: &App, text: String) -> String {
         return text;
     }
     let name = with_tenant_flag(&declared.current.spec.tenant, &declared.current.spec.name);
+    let rollback = match declared.current.spec.rollback_after {
+        Some(timeout) => format!("after {timeout}, `rollback_after`"),
+        None => format!("`bellows rollback {name} --to {}`", declared.serving().number),
+    };
     format!(
-        "{text}. The app stays stopped, because newer code may have changed its data; `bellows rollback {name} --to {}` starts the old code on that data",
-        declared.serving().number
+        "{text}. The app stays stopped, because newer code may have changed its data; {rollback} starts the old code on that data"
     )
 }

@@ -53,6 +53,8 @@ fn rollback_after_counts_from_the_failure_of_the_migration() {
     cluster.run(RELEASE);
     exit(&mut cluster, 1);
     assert!(revisions(&cluster, "web").is_empty());
+    let Settled::Failed(why) = settled(&cluster, "web") else { panic!("it is {:?}", settled(&cluster, "web")) };
+    assert!(why.contains("after 10 s, `rollback_after` starts the old code"), "{why}");
     cluster.run(RELEASE);
     assert_eq!(revisions(&cluster, "web"), [3]);
 }
