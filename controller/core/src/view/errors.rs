@@ -66,20 +66,25 @@ impl View<'_> {
         let mut facts: Vec<String> = of_revisions
             .map(|(number, counts)| format!("revision {number}, under this leader: {}", describe(*counts)))
             .collect();
-        let mut replicas: Vec<_> =
-            outcomes.by_replica.iter().map(|(id, record)| (id, record, record.recent.read(self.now()))).collect();
-        replicas.sort_by_key(|(.., counts)| std::cmp::Reverse(counts.failed_percent()));
-        for (id, record, counts) in
-            replicas.into_iter().filter(|(.., counts)| counts.requests > 0).take(MAX_EXPLAINED_REPLICAS)
-        {
-            let ejected = if record.was_ejected_lately(self.now()) { "; it was ejected" } else { "" };
-            facts.push(format!("replica {id}: {}{ejected}", describe(counts)));
-        }
+        let mut replicas: Vec<_> = outcomes.by_replica.iter().collect();
+        replicas.sort_by_cached_key(|(_, record)| std::cmp::Reverse(record.recent.read(self.now()).failed_percent()));
+        let of_replicas = replicas
+            .into_iter()
+            .filter_map(|(id, _)| Some(format!("replica {id}: {}", self.replica_results(app, *id)?)));
+        facts.extend(of_replicas.take(MAX_EXPLAINED_REPLICAS));
         let answer = format!(
             "in the last minute, {}. Errors are status 5xx, gRPC server errors and missing answers",
             describe(recent)
         );
         Some(Answer::new("Which requests fail?", answer, facts))
+    }
+
+    /// Describes a replica's requests of the last minute, if it has had any.
+    pub(super) fn replica_results(&self, app: AppId, replica: ReplicaId) -> Option<String> {
+        let record = self.app_status(app)?.outcomes.by_replica.get(&replica)?;
+        let counts = record.recent.read(self.now());
+        let ejected = if record.was_ejected_lately(self.now()) { "; it was ejected" } else { "" };
+        (counts.requests > 0).then(|| format!("{}{ejected}", describe(counts)))
     }
 
     /// Returns why the newest revision is stopped, deferred, or does worse although the previous one cannot return.

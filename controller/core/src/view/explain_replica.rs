@@ -31,6 +31,7 @@ impl View<'_> {
         let observed = &replica.observed;
         let mut facts = vec![format!("state: {}", state_word(replica))];
         facts.extend(super::standby::replica_facts(replica));
+        facts.extend(self.replica_results(replica.app, replica.id).map(|text| format!("in the last minute, {text}")));
         if let Some(exit) = observed.failures().last_exit {
             facts.push(format!("attempt {}; result of the previous attempt: {exit}", observed.attempt));
         }

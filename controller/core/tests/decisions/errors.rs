@@ -232,3 +232,12 @@ fn a_recreated_revision_with_errors_is_the_one_to_return_to() {
     cluster.run(Millis(12_000));
     assert_eq!(counts(&cluster), [0, 4]);
 }
+
+#[test]
+fn the_explanation_of_a_replica_has_its_error_rate() {
+    let mut cluster = release(web("old"));
+    report(&mut cluster, "old", 20, 20);
+    let answers = cluster.core.view().explain_replica(running(&cluster, "old")[0]);
+    let expected = "in the last minute, 20 of 100 requests failed (20 %), with a mean time of 5 ms";
+    assert!(answers[0].facts.iter().any(|fact| fact == expected), "{answers:?}");
+}
