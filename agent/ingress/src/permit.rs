@@ -86,13 +86,12 @@ impl RequestPermit {
 
     /// Returns `None` for a request that this ingress does not judge, or that has a failure already.
     fn new_result(&self, kind: ResultKind) -> Option<RequestResult> {
-        let is_open = match self.recorded.get() {
-            None => true,
-            Some(earlier) => earlier == ResultKind::Success && kind == ResultKind::Failure,
+        self.request.as_ref()?;
+        let kind = match (self.recorded.get(), kind) {
+            (None, _) => kind,
+            (Some(ResultKind::Success), ResultKind::Failure) => ResultKind::BrokenOff,
+            (Some(_), _) => return None,
         };
-        if self.request.is_none() || !is_open {
-            return None;
-        }
         self.recorded.set(Some(kind));
         Some(RequestResult { replica: self.address.replica(), key: self.key, sent_at: self.sent_at, kind })
     }

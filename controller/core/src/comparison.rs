@@ -117,8 +117,7 @@ impl ClusterView<'_> {
         let has_had_enough = is_full || check.totals.failed.saturating_add(overdue) >= UNANSWERED_REQUESTS;
 
         // In an outage of a shared database, the requests of the previous revision fail or hang too.
-        let OutcomeCounts { requests, failed, .. } = check.of_previous;
-        has_had_enough && failed.saturating_add(open.earlier) <= requests.saturating_sub(failed)
+        has_had_enough && check.of_previous.failed.saturating_add(open.earlier) <= check.of_previous.successes()
     }
 
     pub fn open_requests(&self, declared: &App) -> RequestsByRevision {

@@ -12,7 +12,8 @@ use crate::units::{Millis, Permille};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutcomeCounts {
     pub requests: u64,
-    /// Requests with a server error or without an answer.
+    /// Requests with a server error or without a complete answer. A response that breaks off is in `requests` since its
+    /// header, which can be in an earlier sum. So this can exceed `requests`.
     pub failed: u64,
     /// From sending each request until its result.
     pub total_ms: u64,
@@ -25,9 +26,20 @@ impl OutcomeCounts {
         self.total_ms = self.total_ms.saturating_add(other.total_ms);
     }
 
+    /// Returns the same sums, with the requests of failures that began before these sums did.
+    #[must_use]
+    pub fn with_earlier_requests(self) -> Self {
+        Self { requests: self.requests.max(self.failed), ..self }
+    }
+
+    pub fn successes(self) -> u64 {
+        self.requests.saturating_sub(self.failed)
+    }
+
     /// Returns the share of failed requests, rounded to whole percent.
     pub fn failed_percent(self) -> Option<u64> {
-        self.failed.saturating_mul(200).checked_div(self.requests).map(|twice| twice.div_ceil(2).min(100))
+        let requests = self.with_earlier_requests().requests;
+        self.failed.saturating_mul(200).checked_div(requests).map(|twice| twice.div_ceil(2))
     }
 
     pub fn mean_time(self) -> Option<Millis> {
@@ -76,13 +88,14 @@ const QUICK_REQUESTS: u64 = 16;
 
 impl LatestOutcomes {
     pub fn add(&mut self, more: OutcomeCounts) {
-        let Some(rate) = more.failed.saturating_mul(1_000).checked_div(more.requests) else { return };
-        let weight = more.requests.min(QUICK_REQUESTS);
-        self.quick_permille =
-            (self.quick_permille * (QUICK_REQUESTS - weight) + rate.min(1_000) * weight) / QUICK_REQUESTS;
+        let results = more.with_earlier_requests().requests;
+        let Some(rate) = more.failed.saturating_mul(1_000).checked_div(results) else { return };
+        let weight = results.min(QUICK_REQUESTS);
+        self.quick_permille = (self.quick_permille * (QUICK_REQUESTS - weight) + rate * weight) / QUICK_REQUESTS;
 
         let counts = &mut self.counts;
         counts.add(more);
+        *counts = counts.with_earlier_requests();
         while counts.requests > MAX_LATEST_REQUESTS {
             counts.requests /= 2;
             counts.failed /= 2;
@@ -98,7 +111,7 @@ impl LatestOutcomes {
     /// below 1 %.
     pub fn failure_probability(self) -> Permille {
         let OutcomeCounts { requests, failed, .. } = self.counts;
-        let permille = ((1_000 * failed.min(requests) + 250) / (requests + 1)).max(self.quick_permille);
+        let permille = ((1_000 * failed + 250) / (requests + 1)).max(self.quick_permille);
         Permille(u32::try_from(permille).unwrap_or(1_000).clamp(10, 1_000))
     }
 }
@@ -187,7 +200,7 @@ mod wire {
             let proto::ReplicaOutcomes { requests, failed, total_ms, .. } = outcomes;
             Ok(Self {
                 replica: convert_required("replica", outcomes.replica)?,
-                counts: OutcomeCounts { requests, failed: failed.min(requests), total_ms },
+                counts: OutcomeCounts { requests, failed, total_ms },
                 compared_failures: outcomes.compared_failures,
                 compared_successes: outcomes.compared_successes,
                 is_ejected: outcomes.ejected,
@@ -220,6 +233,17 @@ mod tests {
         assert_eq!(needed(probability(0, 3)), Some(12));
         assert_eq!(needed(probability(2_000, 10_000)), Some(27));
         assert_eq!(needed(probability(10_000, 10_000)), None);
+    }
+
+    #[test]
+    fn a_failure_can_be_reported_later_than_its_request() {
+        let began = OutcomeCounts { requests: 1, failed: 0, total_ms: 5 };
+        let broke_off = OutcomeCounts { requests: 0, failed: 1, total_ms: 0 };
+        for reports in [&[began, broke_off][..], &[broke_off]] {
+            let mut latest = LatestOutcomes::default();
+            reports.iter().for_each(|report| latest.add(*report));
+            assert_eq!((latest.counts().requests, latest.counts().failed_percent()), (1, Some(100)));
+        }
     }
 
     #[test]

@@ -61,7 +61,8 @@ pub fn release_broken_revision(seed: u64) -> Result<ReleaseOutcome, String> {
     if random.permille(300) {
         spec.release.canary = vec![CanaryStep { share: Permille(random.between(100, 1_000) as u32), duration: None }];
     }
-    let load = RequestLoad { broken_revision: Some(NEW), per_second: 50, ..draw_load(&mut random) };
+    let breaks_off = seed % 4 == 3;
+    let load = RequestLoad { broken_revision: Some(NEW), breaks_off, per_second: 50, ..draw_load(&mut random) };
     let mut flow = start(seed, &spec, random.between(1, 3), load, random);
     let outcome = release(&mut flow, spec)?;
     require(outcome.was_stopped, "the revision was recorded as good")?;
@@ -104,14 +105,15 @@ pub fn release_during_outage(seed: u64) -> Result<(), String> {
     require(outcome.was_stopped == is_broken, &format!("the result is wrong: {outcome:?}"))
 }
 
-/// Lets one replica fail every request. Returns how many fail until it is replaced.
+/// Lets one replica fail every request, with `breaks_off` after a successful header. Returns how many fail until it is
+/// replaced.
 ///
 /// # Errors
 /// It was not replaced, or another replica was.
-pub fn break_one_replica(seed: u64) -> Result<u64, String> {
+pub fn break_one_replica(seed: u64, breaks_off: bool) -> Result<u64, String> {
     let mut random = RandomStream::new(seed, "broken replica");
     let spec = fixed_app("web", random.between(2, 8) as u32);
-    let load = RequestLoad { per_second: 40, ..draw_load(&mut random) };
+    let load = RequestLoad { per_second: 40, breaks_off, ..draw_load(&mut random) };
     let mut flow = start(seed, &spec, 1, load, random);
     let running = |flow: &SingleRequests| -> Vec<_> {
         flow.cluster.agents.values().flat_map(|agent| agent.processes.keys().copied()).collect()

@@ -35,6 +35,8 @@ pub(super) struct RequestLoad {
     /// Their replicas fail every request at once.
     pub broken_revision: Option<RevisionNumber>,
     pub broken_replica: Option<ReplicaId>,
+    /// These send a successful header first, and then close the connection.
+    pub breaks_off: bool,
 }
 
 #[derive(Default)]
@@ -140,6 +142,7 @@ impl SingleRequests {
         let is_broken = load.broken_revision == Some(revision) || load.broken_replica == Some(replica);
         let (kind, took) = match outage {
             Some((_, after)) => (ResultKind::Failure, *after),
+            None if is_broken && load.breaks_off => (ResultKind::BrokenOff, Millis(1)),
             None if is_broken || self.random.permille(load.error_permille) => (ResultKind::Failure, Millis(1)),
             None => (ResultKind::Success, Millis(self.random.between(1, 2 * load.service_ms))),
         };
@@ -150,13 +153,16 @@ impl SingleRequests {
 
     fn finish(&mut self, node: NodeId, result: RequestResult) {
         let (now, is_server_error) = (self.cluster.now, result.kind == ResultKind::Failure);
-        self.failed += u64::from(is_server_error);
+        self.failed += u64::from(result.kind != ResultKind::Success);
         let balancer = self.balancer(node);
         balancer.response_began(
             now,
             result.replica,
             ResponseStart { sent_at: result.sent_at, ahead: 0, is_server_error },
         );
+        if result.kind == ResultKind::BrokenOff {
+            balancer.record(now, RequestResult { kind: ResultKind::Success, ..result });
+        }
         balancer.record(now, result);
         balancer.response_ended(now);
         let dequeued = balancer.done(now, result.replica, RequestOutcome::Answered);

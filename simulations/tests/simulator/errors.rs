@@ -18,14 +18,21 @@ fn good_revisions_pass_despite_errors_and_outages() {
 
 #[test]
 fn a_broken_revision_is_stopped_after_few_failures() {
-    let failed: Vec<u64> = run(0..60, release_broken_revision).iter().map(|one| one.failed_requests).collect();
+    let failed: Vec<u64> = run(0..80, release_broken_revision).iter().map(|one| one.failed_requests).collect();
     assert!(failed.iter().all(|failed| *failed <= 25), "{failed:?}");
 }
 
 #[test]
 fn a_broken_replica_is_ejected_and_replaced() {
-    let failed = run(0..40, break_one_replica);
+    let failed = run(0..40, |seed| break_one_replica(seed, false));
     assert!(failed.iter().all(|failed| *failed <= 20), "{failed:?}");
+}
+
+/// Each header counts in the replica's favour, so it takes more failures.
+#[test]
+fn a_replica_whose_responses_break_off_is_ejected_and_replaced() {
+    let failed = run(0..40, |seed| break_one_replica(seed, true));
+    assert!(failed.iter().all(|failed| *failed <= 50), "{failed:?}");
 }
 
 #[test]

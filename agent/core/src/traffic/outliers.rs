@@ -56,9 +56,16 @@ pub(super) fn mix(value: u64) -> u64 {
     value ^ (value >> 31)
 }
 
-/// The paths whose latest result was a failure, on any replica. Empty until the first failure.
+/// The paths that have failed, on any replica. Empty until the first failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct FailingPaths(Vec<Option<u32>>);
+pub(super) struct FailingPaths(Vec<Option<FailedPath>>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FailedPath {
+    path: u32,
+    /// Since its latest failure.
+    successes: u16,
+}
 
 impl FailingPaths {
     /// Returns whether the failure only repeats an earlier one, and so says nothing new about its replica.
@@ -70,7 +77,8 @@ impl FailingPaths {
             return true;
         }
         self.0.resize(REMEMBERED_PATHS, None);
-        let is_repeat = self.0[key.path as usize % REMEMBERED_PATHS].replace(key.path) == Some(key.path);
+        let failed = FailedPath { path: key.path, successes: 0 };
+        let is_repeat = self.0[key.path as usize % REMEMBERED_PATHS].replace(failed) == Some(failed);
         if !is_repeat {
             health.failed_session = key.session;
         }
@@ -78,9 +86,20 @@ impl FailingPaths {
     }
 
     pub(super) fn note_success(&mut self, key: RequestKey) {
-        if let Some(slot) = self.0.get_mut(key.path as usize % REMEMBERED_PATHS) {
-            slot.take_if(|failing| *failing == key.path);
+        if let Some(failed) = self.find(key) {
+            failed.successes = failed.successes.saturating_add(1);
         }
+    }
+
+    /// Undoes `note_success` for a response that has broken off.
+    pub(super) fn revoke_success(&mut self, key: RequestKey) {
+        if let Some(failed) = self.find(key) {
+            failed.successes = failed.successes.saturating_sub(1);
+        }
+    }
+
+    fn find(&mut self, key: RequestKey) -> Option<&mut FailedPath> {
+        self.0.get_mut(key.path as usize % REMEMBERED_PATHS)?.as_mut().filter(|failed| failed.path == key.path)
     }
 }
 
@@ -90,7 +109,8 @@ struct UncomparedFailure {
     at: Timestamp,
     /// False for a refused connection: the request went to another replica, so no client has noticed it.
     is_reported: bool,
-    /// The replica's successes until its next failure. They wait too, or failures would add up without them.
+    /// The replica's successes since the previous failure that waits. They wait too, or failures would add up without
+    /// them. They count together with this failure, so that a success between two failures ends no ejection.
     successes: u64,
 }
 
@@ -100,6 +120,8 @@ pub(super) struct ReplicaHealth {
     latest: LatestOutcomes,
     evidence: ErrorEvidence,
     uncompared: VecDeque<UncomparedFailure>,
+    /// Its successes since the last failure in `uncompared`.
+    later_successes: u64,
     /// Its latest failure that was no repeat.
     failed_at: Option<Timestamp>,
     /// The sticky session of that failure.
@@ -147,15 +169,14 @@ impl ReplicaHealth {
         if self.uncompared.len() == MAX_UNCOMPARED {
             self.uncompared.pop_front();
         }
-        self.uncompared.push_back(UncomparedFailure { at: now, is_reported, successes: 0 });
+        let successes = std::mem::take(&mut self.later_successes);
+        self.uncompared.push_back(UncomparedFailure { at: now, is_reported, successes });
     }
 
     pub(super) fn note_success(&mut self, sent_at: Timestamp, report: &mut ReplicaOutcomes) -> SiblingSuccess {
         self.latest.add(OutcomeCounts { requests: 1, failed: 0, total_ms: 0 });
-        match self.uncompared.back_mut() {
-            Some(failure) => failure.successes += 1,
-            None => self.add_successes(1, report),
-        }
+        self.later_successes += 1;
+        self.add_later_successes(report);
         SiblingSuccess { sent_at, failed_at: self.failed_at, latest: self.latest }
     }
 
@@ -163,13 +184,14 @@ impl ReplicaHealth {
     pub(super) fn compare(&mut self, now: Timestamp, sibling: SiblingSuccess, report: &mut ReplicaOutcomes) -> bool {
         while let Some(failure) = self.uncompared.front().copied().filter(|failure| failure.at <= sibling.sent_at) {
             self.uncompared.pop_front();
+            self.add_successes(failure.successes, report);
             let has_sibling_failed_too = sibling.failed_at.is_some_and(|at| at >= failure.at);
             if !has_sibling_failed_too {
                 self.add_failure(now, sibling.latest);
                 report.compared_failures += u64::from(failure.is_reported);
             }
-            self.add_successes(failure.successes, report);
         }
+        self.add_later_successes(report);
         !self.uncompared.is_empty()
     }
 
@@ -179,6 +201,14 @@ impl ReplicaHealth {
         self.has_failed_probes = self.probes >= MAX_DOUBLINGS;
         if self.is_outlier() && !was_outlier {
             self.next_probe = now + pause(self.probes);
+        }
+    }
+
+    /// Does nothing while an earlier failure waits.
+    fn add_later_successes(&mut self, report: &mut ReplicaOutcomes) {
+        if self.uncompared.is_empty() {
+            let count = std::mem::take(&mut self.later_successes);
+            self.add_successes(count, report);
         }
     }
 

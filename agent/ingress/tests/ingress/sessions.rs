@@ -76,7 +76,7 @@ fn server_errors_and_broken_responses_count_as_failures() {
         node.get("/");
         let mut counts = OutcomeCounts::default();
         node.ingress.demand().iter().flat_map(|(_, demand)| &demand.outcomes).for_each(|one| counts.add(one.counts));
-        assert_eq!(counts.failed, failed, "{}", String::from_utf8_lossy(response));
+        assert_eq!((counts.requests, counts.failed), (1, failed), "{}", String::from_utf8_lossy(response));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Takes in the results of requests: for the views, as evidence about a new revision, and as news of ejected replicas.
 
-use bellows_types::outcomes::{OutcomeCounts, ReplicaOutcomes};
+use bellows_types::outcomes::ReplicaOutcomes;
 use bellows_types::{AppId, Reason};
 
 use crate::context::{EventSubject, LeaderContext};
@@ -34,9 +34,9 @@ pub(super) fn take_in(ctx: &mut LeaderContext<'_>, app: AppId, outcomes: Replica
 fn add_evidence(ctx: &mut LeaderContext<'_>, declared: &App, outcomes: ReplicaOutcomes) {
     // An ingress can compare a failure only while the previous revision gets requests too.
     let is_alone = !declared.is_on_trial();
-    let OutcomeCounts { requests, failed, .. } = outcomes.counts;
+    let failed = outcomes.counts.failed;
     let (failures, successes) = if is_alone {
-        (failed, requests.saturating_sub(failed))
+        (failed, outcomes.counts.successes())
     } else {
         (outcomes.compared_failures, outcomes.compared_successes)
     };

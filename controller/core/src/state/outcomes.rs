@@ -56,7 +56,7 @@ impl RecentOutcomes {
     pub fn read(&self, now: Timestamp) -> OutcomeCounts {
         let Self { mut current, previous, .. } = self.at(now);
         current.add(previous);
-        current
+        current.with_earlier_requests()
     }
 
     fn at(self, now: Timestamp) -> Self {
@@ -81,7 +81,9 @@ impl AppOutcomes {
         self.pause = pause.map_or(Millis(0), |pause| pause.max(Millis(self.pause.0 * 3 / 4)));
         self.recent.add(now, counts);
         self.by_replica.entry(replica).or_default().recent.add(now, counts);
-        self.by_revision.entry(revision).or_default().add(counts);
+        let of_revision = self.by_revision.entry(revision).or_default();
+        of_revision.add(counts);
+        *of_revision = of_revision.with_earlier_requests();
         if self.by_revision.len() > MAX_REVISIONS {
             self.by_revision.pop_first();
         }

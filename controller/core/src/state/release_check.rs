@@ -41,7 +41,7 @@ pub struct ReleaseCheck {
 impl ReleaseCheck {
     /// Returns whether it is being compared, and no request has succeeded yet.
     pub fn lacks_success(&self) -> bool {
-        self.compared_since.is_some() && self.totals.requests == self.totals.failed
+        self.compared_since.is_some() && self.totals.successes() == 0
     }
 
     pub fn has_never_run(&self) -> bool {

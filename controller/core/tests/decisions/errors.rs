@@ -181,7 +181,7 @@ fn report(cluster: &mut TestCluster, image: &str, requests: u64, failed: u64) {
         replica,
         counts,
         compared_failures: failed,
-        compared_successes: requests - failed,
+        compared_successes: counts.successes(),
         ..ReplicaOutcomes::default()
     });
     let apps = vec![AppTraffic { app: cluster.app("web"), outcomes: outcomes.collect(), ..AppTraffic::default() }];

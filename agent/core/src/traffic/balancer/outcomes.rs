@@ -26,8 +26,10 @@ pub struct RequestResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResultKind {
     Success,
-    /// A server error, a timeout, or a broken response.
+    /// A server error, a timeout, or an invalid response.
     Failure,
+    /// The response broke off after its header was recorded as a success. It is still one request.
+    BrokenOff,
     /// The client left before the response began.
     Abandoned,
 }
@@ -74,8 +76,14 @@ impl AppBalancer {
         backend.health.has_just_failed = is_failure;
         backend.health.is_retest_due = is_failure;
         self.needs_control |= is_failure && backend.is_canary;
+        let counts = if kind == ResultKind::BrokenOff {
+            self.detector.failing_paths.revoke_success(key);
+            OutcomeCounts { requests: 0, failed: 1, total_ms: 0 }
+        } else {
+            OutcomeCounts { requests: 1, failed: is_failure.into(), total_ms: took.0 }
+        };
         let report = self.detector.report_of(replica);
-        report.counts.add(OutcomeCounts { requests: 1, failed: is_failure.into(), total_ms: took.0 });
+        report.counts.add(counts);
 
         if !is_failure {
             let success = backend.health.note_success(sent_at, report);
@@ -83,6 +91,8 @@ impl AppBalancer {
             self.detector.failing_paths.note_success(key);
             self.compare_suspects(now, replica, success);
         } else if !self.detector.failing_paths.is_repeat(key, &mut backend.health) {
+            // The header of a response that broke off stays evidence for its replica, because it has been evidence
+            // against the siblings. Otherwise replicas whose responses all break off would eject each other.
             backend.health.note_failure(now, true);
             self.detector.suspects.insert(replica);
         }

@@ -92,3 +92,13 @@ fn a_revision_with_another_port_or_protocol_gets_no_requests_in_its_test() {
         }
     }
 }
+
+#[test]
+fn a_response_that_breaks_off_is_no_success() {
+    let mut cluster = release(web("new"));
+    serve_except(&mut cluster, 7, "none", "new");
+    report(&mut cluster, "new", 1, 0);
+    report(&mut cluster, "new", 0, 1);
+    serve_except(&mut cluster, 60, "none", "new");
+    assert_waits(&cluster, "it fails 100 %");
+}

@@ -148,3 +148,48 @@ fn two_sessions_that_repeat_a_failing_path_eject_nothing() {
     }
     assert!(ejected(&app).is_empty());
 }
+
+/// Like `send`, but a failing response breaks off after its header.
+fn send_stream(app: &mut AppBalancer, ms: u64, page: &str, breaks: impl Fn(u64) -> bool) {
+    let replica = id(forwarded_to(app, ms).expect("there is no limit"));
+    let result =
+        RequestResult { replica, key: RequestKey::new(page, None), sent_at: at(ms), kind: ResultKind::Success };
+    app.record(at(ms), result);
+    if breaks(replica.counter) {
+        app.record(at(ms), RequestResult { kind: ResultKind::BrokenOff, ..result });
+    }
+    app.done(at(ms), replica, RequestOutcome::Answered);
+}
+
+#[test]
+fn a_replica_whose_responses_break_off_fails_all_its_requests_and_needs_replacement() {
+    let mut app = used_app(4);
+    app.take_outcomes();
+    (1..4_000).for_each(|n| send_stream(&mut app, n * 10, "/", |n| n == 2));
+    let report = app.take_outcomes().into_iter().find(|report| report.replica == id(2)).expect("it has results");
+    assert_eq!((report.counts.failed_percent(), report.needs_replacement), (Some(100), true));
+    assert!(report.counts.failed <= 20, "{report:?}");
+}
+
+#[test]
+fn responses_that_break_off_in_all_replicas_eject_nothing() {
+    type Clients = fn(&mut AppBalancer, u64);
+    let cases: [(&str, Clients); 4] = [
+        ("every response", |app, ms| send_stream(app, ms, &ms.to_string(), |_| true)),
+        ("those of 301 URLs", |app, ms| send_stream(app, ms, &(ms % 301).to_string(), |_| true)),
+        ("those of one URL", |app, ms| {
+            send_stream(app, ms, "/", |_| false);
+            send_stream(app, ms, "/export", |_| true);
+        }),
+        ("a fifth", |app, ms| {
+            send_stream(app, ms, &(ms % 7).to_string(), |_| crate::traffic::outliers::mix(ms).is_multiple_of(5));
+        }),
+    ];
+    for (what, clients) in cases {
+        let mut app = used_app(2);
+        for ms in 1..5_000 {
+            clients(&mut app, ms);
+            assert_eq!(ejected(&app), [], "{what}, after {ms} ms");
+        }
+    }
+}
