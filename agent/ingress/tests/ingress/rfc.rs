@@ -7,7 +7,8 @@ use bellows_agent_core::Millis;
 use bellows_agent_core::traffic::{BackendUpdate, Protocol, RouteTimeouts, TrafficPolicy};
 use bellows_ingress::{IngressConfig, Timeouts};
 
-use crate::support::{APP, Server, TestNode, free_port, hold_policy, read_all, read_header, replica_id};
+use crate::http1::wait_until;
+use crate::support::{APP, Server, TestNode, free_port, hold_policy, read_all, read_bytes, read_header, replica_id};
 
 fn echo_node() -> TestNode {
     let server = Server::echo(1);
@@ -157,7 +158,7 @@ fn a_stream_may_pause_for_longer_than_the_response_timeout() {
     node.set_replica(1, false);
     assert!(node.get("/").ends_with("3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n"));
     node.set_timeouts(RouteTimeouts { idle: Some(Millis(250)), ..RouteTimeouts::default() });
-    assert!(node.get("/").ends_with("3\r\none\r\n"));
+    wait_until(|| node.get("/").ends_with("3\r\none\r\n"));
 }
 
 #[test]
@@ -172,10 +173,14 @@ fn a_route_limits_the_time_of_requests_and_idle_connections() {
     node.set_replica(1, false);
     let short = Some(Millis(300));
     node.set_timeouts(RouteTimeouts { request: short, keep_alive: short, idle: None });
-
-    let mut stream = node.connect();
-    stream.write_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n").expect("sent");
-    assert!(read_all(&mut stream).starts_with("HTTP/1.1 "), "the ingress closes the idle connection");
+    wait_until(|| {
+        let mut stream = node.connect();
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n").expect("sent");
+        read_header(&mut stream);
+        read_bytes(&mut stream, 2);
+        stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a read timeout");
+        stream.read(&mut [0]).is_ok_and(|count| count == 0)
+    });
     assert!(node.get("/slow").starts_with("HTTP/1.1 504 "));
 }
 
