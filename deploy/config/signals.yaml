@@ -25,6 +25,9 @@ policy:
         ca: {secret: queue-ca}
         username: reader
         password: {secret: queue-password}
+    - name: mails
+      target: 5
+      redis: {address: "queue:6379", library: bullmq, queue: mail, prefix: shop}
     - name: events
       target: 100
       redis: {address: "queue:6379", stream: events, group: workers}
@@ -35,6 +38,7 @@ policy:
         query: sum(consumer_lag)
         ca: {secret: prometheus-ca}
         token: {secret: prometheus-token}
+        headers: {X-Scope-OrgID: shop}
     - name: rate
       target: 0.5
       prometheus: {url: "http://prometheus:9090", query: "sum(rate(orders_total[1m]))", username: reader, password: {secret: prometheus-password}}
@@ -47,7 +51,7 @@ policy:
         password: {secret: rabbitmq-password}
     - name: uploads
       target: 5
-      http: {url: "https://api:8443/waiting", ca: {secret: api-ca}, token: {secret: api-token}}
+      http: {url: "https://api:8443/waiting", ca: {secret: api-ca}, token: {secret: api-token}, headers: {X-Api-Key: {secret: api-key}}}
     - name: orders
       target: 20
       pushed: {max_age: 1m} # bellows metric set signals orders 42

@@ -79,6 +79,33 @@ fn check_length(field: &Field<'_>, bytes: usize, problems: &mut Problems<'_>) {
     }
 }
 
+/// A mapping from names to values of any format. Keeps the order of the file, and prints one line.
+pub fn mapping<V: 'static>(expected: &'static str, item: ValueFormat<V>) -> ValueFormat<Vec<(String, V)>> {
+    let schema = item.lazy_schema().map(|item| json!({ "type": "object", "additionalProperties": item }));
+    let reader = Rc::new(item);
+    let printer = Rc::clone(&reader);
+    ValueFormat::new(
+        move |field, problems| {
+            let YamlValue::Map(entries) = &field.node.value else {
+                // The message does not repeat what it has found, which may be a credential.
+                return field.reject(problems, format!("expected {expected}"));
+            };
+            check_count(field, entries.len(), problems)?;
+            let mut pairs = Vec::new();
+            for (key, value) in entries {
+                let name = read_text(&Field { node: key, path: field.path.clone() }, problems)?;
+                let value = reader.read(&Field { node: value, path: join(&field.path, &name) }, problems)?;
+                pairs.push((name, value));
+            }
+            Some(pairs)
+        },
+        move |pairs: &Vec<(String, V)>| {
+            print::block(print::ONE_LINE, pairs.iter().map(|(name, value)| (print::text(name), printer.print(value))))
+        },
+        schema,
+    )
+}
+
 /// A mapping from names to texts.
 #[derive(Clone, Copy)]
 pub struct TextMap {

@@ -1,19 +1,31 @@
 //! The list `policy.metrics`.
 
+use std::collections::BTreeMap;
+
 use bellows_proto::types::metric::Source;
-use bellows_proto::types::{HttpSource, Metric, PrometheusSource, PushedSource, RedisSource, SourceOptions};
-use bellows_types::app::metrics::{MAX_IN_PROGRESS_KEYS, MAX_METRICS, MAX_SOURCE_TEXT_BYTES, parse_url, split_address};
+use bellows_proto::types::source_header::Value;
+use bellows_proto::types::{
+    HttpSource, Metric, PrometheusSource, PushedSource, RedisSource, SourceHeader, SourceOptions,
+};
+use bellows_types::app::metrics::{
+    MAX_IN_PROGRESS_KEYS, MAX_METRICS, MAX_SOURCE_TEXT_BYTES, QueueLibrary, header_problem, parse_url, split_address,
+};
 use bellows_types::app::{MetricValue, bounds};
 use serde_json::json;
 
+use super::block::Block;
 use super::block_format::BlockFormat;
-use super::collections::short_list;
-use super::scalars::{NOT_BLANK, boolean, duration, integer, name, non_empty_text};
+use super::collections::{mapping, short_list};
+use super::scalars::{NOT_BLANK, boolean, duration, integer, keyword, name, non_empty_text, scalar};
 use super::schema::each_required;
 use super::units::metric_milli;
 use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
 
+const QUEUES: [&str; 3] = ["queue", "list", "stream"];
+/// Each field of a Redis source that needs another one.
+const NEEDED_FIELDS: [(&str, &str); 5] =
+    [("queue", "library"), ("library", "queue"), ("prefix", "queue"), ("group", "stream"), ("in_progress", "list")];
 const SOURCES: [&str; 4] = ["redis", "prometheus", "http", "pushed"];
 
 pub fn metrics() -> ValueFormat<Vec<Metric>> {
@@ -51,7 +63,7 @@ fn metric() -> ValueFormat<Metric> {
                 .describe($description);
         };
     }
-    source!("redis", redis(), Source::Redis, "Waiting and running jobs in a Redis list or stream");
+    source!("redis", redis(), Source::Redis, "Waiting, due and running jobs in Redis");
     source!("prometheus", prometheus(), Source::Prometheus, "The result of a query");
     source!("http", http(), Source::Http, "A number in a JSON document");
     source!("pushed", pushed(), Source::Pushed, "The latest value from `bellows metric set`");
@@ -105,6 +117,24 @@ fn secret() -> ValueFormat<String> {
     block.build().named("SecretReference", "A secret of the app's tenant")
 }
 
+fn headers() -> ValueFormat<Vec<SourceHeader>> {
+    let of_secret = secret().optional().convert(
+        |name| name.map(Value::Secret),
+        |value| if let Some(Value::Secret(name)) = value { Some(name.clone()) } else { None },
+    );
+    let of_text = scalar().optional().convert(
+        |text| text.map(Value::Text),
+        |value| if let Some(Value::Text(text)) = value { Some(text.clone()) } else { None },
+    );
+    let value = of_secret.or_short(|value| !matches!(value, YamlValue::Map(_)), of_text);
+    mapping("names and values, for example {X-Api-Key: {secret: api-key}}", value).convert(
+        |pairs| pairs.into_iter().map(|(name, value)| SourceHeader { name, value }).collect(),
+        |headers: &Vec<SourceHeader>| {
+            headers.iter().map(|header| (header.name.clone(), header.value.clone())).collect()
+        },
+    )
+}
+
 /// A source that an agent reads.
 trait PolledSource: Default + Clone + PartialEq + 'static {
     fn options(&mut self) -> &mut SourceOptions;
@@ -150,43 +180,72 @@ fn add_http_options<S: PolledSource>(block: &mut BlockFormat<S>, period_ms: u64,
         2 => block.reject(problems, "has a password and a token; remove one"),
         _ => Some(()),
     });
+    block
+        .field("headers", headers(), |source| &mut source.options().headers)
+        .describe("Additional headers. A value is text, or `{secret: NAME}` for a credential");
+    block.final_rule(|source, block, problems| match header_problem(&source.options().clone().try_into().ok()?) {
+        Some((problem, advice)) => block.reject(problems, format!("{problem}; {advice}")),
+        None => Some(()),
+    });
 }
 
 fn redis() -> ValueFormat<RedisSource> {
     const ADDRESS: &str = "is not a valid address; expected HOST:PORT, for example queue:6379. Set `database`, `tls` and `password` separately";
     let address = short_text().parsed_by(|text| split_address(text).map(drop).ok_or_else(|| ADDRESS.to_owned()));
     let keys = short_list("a list of keys, for example [unacked]", short_text(), MAX_IN_PROGRESS_KEYS);
-    let mut block = BlockFormat::<RedisSource>::new("fields, for example {address: \"queue:6379\", list: jobs}");
+    let mut block =
+        BlockFormat::<RedisSource>::new("fields, for example {address: queue, library: rq, queue: default}");
     block
         .field("address", address, |redis| &mut redis.address)
         .required("\"queue:6379\"")
-        .describe("Host and port of the server");
+        .describe("Host and port of the server, or of any node of a Redis Cluster");
     block
         .field("database", integer(bounds::REPLICAS, "1"), |redis| &mut redis.database)
         .describe("Number of the database [default: 0]");
-    block.field("list", short_text(), |redis| &mut redis.list).describe("Key of a list of waiting jobs");
-    block.field("in_progress", keys, |redis| &mut redis.in_progress).describe(
-        "Keys of lists, sets or hashes with the jobs that workers have taken [default: those of RQ for `rq:queue:NAME`, of Celery for `celery`]",
-    );
+    let libraries = QueueLibrary::ALL.map(|library| (library.name(), library.name().to_owned()));
+    block.field("library", keyword(&libraries), |redis| &mut redis.library).describe("Library that keeps the queue");
+    block.field("queue", short_text(), |redis| &mut redis.queue).describe("Name of the queue in that library");
+    block
+        .field("prefix", short_text(), |redis| &mut redis.prefix)
+        .describe("Prefix of the keys, as set in the library [default: that of the library]");
+    block
+        .field("list", short_text(), |redis| &mut redis.list)
+        .describe("Key with waiting jobs: a list, set, sorted set, hash, stream or counter");
+    block
+        .field("in_progress", keys, |redis| &mut redis.in_progress)
+        .describe("Keys with the jobs that workers have taken [default: those of the library that `list` belongs to]");
     block.field("stream", short_text(), |redis| &mut redis.stream).describe("Key of a stream");
     block
         .field("group", short_text(), |redis| &mut redis.group)
         .describe("Consumer group whose unread and pending entries count [default: all entries of the stream count]");
     block.field("tls", boolean(), |redis| &mut redis.tls).describe("Connects with TLS [default: false]");
     add_options(&mut block, 250);
-    block.final_rule(|_, block, problems| match (block.has("list"), block.has("stream")) {
-        _ if block.has("ca") && !block.has("tls") => {
-            block.reject(problems, "has `ca`, and would connect without TLS; add `tls: true`")
-        }
-        (true, false) if block.has("group") => block.reject(problems, "has `group`, which needs `stream`; remove it"),
-        (false, true) if block.has("in_progress") => {
-            block.reject(problems, "has `in_progress`, which needs `list`; use `group`")
-        }
-        (true, false) | (false, true) => Some(()),
-        _ => block.reject(problems, "needs exactly one of list, stream"),
+    block.final_rule(|redis, block, problems| match redis_problem(redis, block) {
+        Some(problem) => block.reject(problems, problem),
+        None => Some(()),
     });
-    let rules = json!({ "oneOf": each_required(&["list", "stream"]), "dependentRequired": { "group": ["stream"], "in_progress": ["list"], "ca": ["tls"] } });
-    block.build().with_schema(rules).named("RedisSource", "A Redis list or stream")
+    let needed = NEEDED_FIELDS.into_iter().chain([("ca", "tls")]).map(|(field, needed)| (field, [needed]));
+    let rules = json!({ "oneOf": each_required(&QUEUES), "dependentRequired": BTreeMap::from_iter(needed) });
+    block.build().with_schema(rules).named("RedisSource", "A queue of a library, a key or a stream in Redis")
+}
+
+fn redis_problem(redis: &RedisSource, block: &Block<'_>) -> Option<String> {
+    if block.has("ca") && !block.has("tls") {
+        return Some("has `ca`, and would connect without TLS; add `tls: true`".to_owned());
+    }
+    if block.count(&QUEUES) != 1 {
+        return Some("needs exactly one of queue, list, stream".to_owned());
+    }
+    if let Some((field, needed)) = NEEDED_FIELDS.iter().find(|(field, needed)| block.has(field) && !block.has(needed)) {
+        let advice = match *field {
+            "queue" => "add `library: celery`, `rq`, `bullmq` or `sidekiq`",
+            "in_progress" if block.has("stream") => "use `group`",
+            _ => "remove it",
+        };
+        return Some(format!("has `{field}`, which needs `{needed}`; {advice}"));
+    }
+    let library = QueueLibrary::ALL.into_iter().find(|library| library.name() == redis.library)?;
+    library.queue_problem(&redis.queue).map(|(problem, advice)| format!("{problem}; {advice}"))
 }
 
 fn prometheus() -> ValueFormat<PrometheusSource> {

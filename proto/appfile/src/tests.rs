@@ -40,6 +40,61 @@ const INVALID: &[(&str, &str, bool)] = &[
         "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 0.0005, pushed: {max_age: 1m}}]}\n",
         false,
     ),
+    (
+        "queue without its library",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, redis: {address: queue, queue: mail}}]}\n",
+        true,
+    ),
+    (
+        "unknown library",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, redis: {address: queue, library: resque, queue: mail}}]}\n",
+        true,
+    ),
+    (
+        "queue and list",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, redis: {address: queue, library: rq, queue: mail, list: mail}}]}\n",
+        true,
+    ),
+    (
+        "prefix of a list",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, redis: {address: queue, list: mail, prefix: shop}}]}\n",
+        true,
+    ),
+    (
+        "key as a queue",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, redis: {address: queue, library: bullmq, queue: 'bull:mail:wait'}}]}\n",
+        false,
+    ),
+    (
+        "headers as one line",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, http: {url: 'http://api', headers: 'X-Key: hidden'}}]}\n",
+        true,
+    ),
+    (
+        "header line as a name",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, http: {url: 'http://api', headers: {'X-Key: hidden': ''}}}]}\n",
+        false,
+    ),
+    (
+        "header with two lines",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, http: {url: 'http://api', headers: {X-Key: \"hidden\\r\\nX-Other: 1\"}}}]}\n",
+        false,
+    ),
+    (
+        "header twice",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, http: {url: 'http://api', headers: {X-Key: a, x-key: {secret: key}}}}]}\n",
+        false,
+    ),
+    (
+        "header that frames the request",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, http: {url: 'http://api', headers: {Content-Length: 5}}}]}\n",
+        false,
+    ),
+    (
+        "two kinds of credentials",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, http: {url: 'http://api', token: {secret: a}, headers: {Authorization: {secret: b}}}}]}\n",
+        false,
+    ),
     ("absurd count", "name: web\nimage: web\nreplicas: 99999999999999999999\n", true),
     ("fractional count", "name: web\nimage: web\nreplicas: 1.5\n", true),
     ("count in words", "name: web\nimage: web\nreplicas: three\n", true),

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::app::{AppKind, AppNames, AppSpec, ContainerOptions, Mounts, ReleaseRules, RouteTimeouts, Scale};
+use crate::app::{
+    AppKind, AppNames, AppSpec, ContainerOptions, MetricPolicy, Mounts, ReleaseRules, RouteTimeouts, Scale,
+};
 
 pub const AUTO_IDLE_GRACE: &str = "auto-idle-grace";
 pub const CALLERS: &str = "allow";
@@ -66,6 +68,10 @@ pub const REPLICA_PORTS: &str = "replica-ports";
 /// `canary`, `ignore_errors`, `Promote`, and an ingress that divides requests by `AppRoutes.canary_permille`.
 pub const CANARIES: &str = "canaries";
 pub const STICKY: &str = "sticky";
+/// `library`, `queue` and `prefix` of a Redis source. An agent without it would read such a queue as empty.
+pub const NAMED_QUEUES: &str = "named-queues";
+/// `SourceOptions.headers`.
+pub const METRIC_HEADERS: &str = "metric-headers";
 
 /// What the last release without named capabilities understands. The one before it understands none of them.
 pub const BEFORE_NAMES: [&str; 11] = [
@@ -82,7 +88,9 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 29] = [
+const SINCE_NAMES: [&str; 31] = [
+    NAMED_QUEUES,
+    METRIC_HEADERS,
     CANARIES,
     STICKY,
     RANKS,
@@ -160,6 +168,8 @@ impl AppSpec {
             (MEMORY_LIMIT, self.limits.memory_limit.is_some()),
             (MOUNTS, self.mounts != Mounts::default()),
             (METRICS, !self.metrics().is_empty()),
+            (NAMED_QUEUES, self.metrics().iter().any(MetricPolicy::has_named_queue)),
+            (METRIC_HEADERS, self.metrics().iter().any(MetricPolicy::has_headers)),
             (NO_WAKE, self.has_no_wake()),
             (EXTRA_HOSTS, !self.container.extra_hosts.is_empty()),
             (STOP_SIGNAL, !self.container.stop_signal.is_empty()),
@@ -188,6 +198,11 @@ impl AppSpec {
     /// Returns the capabilities without which an agent would run a replica differently.
     pub fn agent_capabilities(&self) -> impl Iterator<Item = &'static str> + use<> {
         self.required_capabilities().filter(|name| OF_REPLICAS.contains(name))
+    }
+
+    /// Returns the capabilities that an agent needs to read the metrics.
+    pub fn reader_capabilities(&self) -> impl Iterator<Item = &'static str> + use<> {
+        self.required_capabilities().filter(|name| [METRICS, NAMED_QUEUES, METRIC_HEADERS].contains(name))
     }
 }
 

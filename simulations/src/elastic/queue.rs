@@ -23,7 +23,7 @@ impl SimulatedQueue {
     pub fn read(&mut self, now: Timestamp, node: NodeId, assignment: &MetricAssignment) -> Vec<MetricReading> {
         let has_failed = self.is_down || self.unreachable_from == Some(node);
         self.read_at = if has_failed { self.read_at } else { Some(now) };
-        let result = if has_failed { Err("no route to host".to_owned()) } else { Ok(MetricValue::whole(self.jobs)) };
+        let result = if has_failed { Err("no route to host".into()) } else { Ok(MetricValue::whole(self.jobs)) };
         let (app, version) = (assignment.app, assignment.version);
         let names = assignment.metrics.iter().map(|metric| metric.name.clone());
         names.map(|name| MetricReading { app, version, name, result: result.clone() }).collect()

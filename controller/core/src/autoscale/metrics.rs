@@ -1,7 +1,8 @@
-//! Computes how many replicas the metrics of an app require. A value that is missing or stale never lowers the count.
+//! Computes how many replicas the metrics of an app require. A value that is missing, partial or stale never lowers the count.
 
 use bellows_types::app::metrics::{READ_TIMEOUT, REPEAT_READING_AFTER};
 use bellows_types::app::{MetricPolicy, MetricSource, MetricValue};
+use bellows_types::metric_reading::MissingValue;
 use bellows_types::reason::count;
 use bellows_types::{Millis, Reason, Timestamp};
 
@@ -17,7 +18,7 @@ const TROUBLE_AFTER: Millis = Millis(10_000);
 const NO_READER: &str = "no agent can read it; that needs a connected agent of this version with an ingress, on a node that meets the app's constraints";
 
 /// Why there is no value, and since when.
-type Absence = (String, Timestamp);
+type Absence = (MissingValue, Timestamp);
 
 impl ScalingState {
     /// Returns whether a metric has no value, also before a new leader has evaluated the app for the first time.
@@ -47,21 +48,27 @@ pub(super) fn evaluate(view: &ClusterView<'_>, declared: &App, status: &AppStatu
     let metrics = declared.current.spec.metrics();
     for (metric, observed) in metrics.iter().filter_map(|metric| Some((metric, scaling.metrics.get(&metric.name)?))) {
         let MetricPolicy { name, target, .. } = metric;
+        let replicas_for = |value: MetricValue| u32::try_from(value.0.div_ceil(target.0.max(1))).unwrap_or(u32::MAX);
         match value_of(view, declared, metric, observed) {
             Ok(value) => {
-                let required = u32::try_from(value.0.div_ceil(target.0.max(1))).unwrap_or(u32::MAX);
+                let required = replicas_for(value);
                 reading.required_by_metrics = reading.required_by_metrics.max(required);
                 reading
                     .policies
                     .push(PolicyResult { required, text: format!("{name}: {value} / {target} = {required}") });
             }
-            Err((cause, since)) => {
+            Err((MissingValue { cause, at_least }, since)) => {
                 let is_trouble = view.now >= since + TROUBLE_AFTER;
                 let fallback = metric.fallback.filter(|_| is_trouble);
-                let result = fallback.map(|replicas| format!(", so its fallback = {replicas}")).unwrap_or_default();
-                reading
-                    .policies
-                    .push(PolicyResult { required: fallback.unwrap_or(0), text: format!("{name}: no value{result}") });
+                let shown = replicas_for(at_least);
+                let (required, text) = match fallback {
+                    Some(replicas) if replicas >= shown => {
+                        (replicas, format!("{name}: no value, so its fallback = {replicas}"))
+                    }
+                    _ if shown > 0 => (shown, format!("{name}: at least {at_least} / {target} = {shown}")),
+                    _ => (0, format!("{name}: no value")),
+                };
+                reading.policies.push(PolicyResult { required, text });
                 reading.missing_metrics.push(MissingMetric { name: name.clone(), cause, is_trouble });
             }
         }
@@ -86,23 +93,26 @@ pub(crate) fn value_of(
         return match declared.pushed.get(&metric.name) {
             Some(pushed) if view.now <= pushed.at + max_age => Ok(pushed.value),
             Some(pushed) => Err((
-                format!("it was last set at {}, and `max_age` is {max_age}", pushed.at.utc()),
+                format!("it was last set at {}, and `max_age` is {max_age}", pushed.at.utc()).into(),
                 pushed.at + max_age,
             )),
-            None => Err(("it has never been set; run `bellows metric set`".to_owned(), failing_since)),
+            None => Err(("it has never been set; run `bellows metric set`".into(), failing_since)),
         };
     }
     let period = metric.source.options().map(|options| options.period).unwrap_or_default();
     let max_age = period + REPEAT_READING_AFTER + READ_TIMEOUT;
     let reader = view.state.metric_readers.assigned.get(&declared.id);
     let silence = || match reader {
-        Some(reader) => format!("the agent of {} has sent no reading", view.node_name(reader.node)),
-        None => NO_READER.to_owned(),
+        Some(reader) => format!("the agent of {} has sent no reading", view.node_name(reader.node)).into(),
+        None => MissingValue::from(NO_READER),
     };
     match &observed.latest {
         Some((at, Ok(value))) if view.now <= *at + max_age => Ok(*value),
         Some((at, Ok(_))) => Err((silence(), *at + max_age)),
-        Some((_, Err(cause))) if reader.is_some() => Err((cause.clone(), failing_since)),
+        Some((at, Err(missing))) if reader.is_some() && view.now <= *at + max_age => {
+            Err((missing.clone(), failing_since))
+        }
+        Some((_, Err(missing))) if reader.is_some() => Err((missing.cause.clone().into(), failing_since)),
         _ => Err((silence(), failing_since)),
     }
 }

@@ -53,6 +53,7 @@ fn reassign(ctx: &mut LeaderContext<'_>, app: AppId, order: &mut Option<ReaderOr
     let chosen = wanted.as_ref().and_then(|(declared, _)| match &earlier {
         Some(reader)
             if is_working(&view, reader)
+                && understands(&view, declared, reader.node)
                 && (is_suited(&view, declared, reader.node) || waits_for_pool(&view, declared)) =>
         {
             Some((reader.node, reader.session))
@@ -113,6 +114,13 @@ fn is_working(view: &ClusterView<'_>, reader: &AssignedReader) -> bool {
         && failing_since.is_none_or(|since| view.now < since.max(reader.since) + TRY_OTHER_NODE_AFTER)
 }
 
+/// An earlier agent would drop the fields that it does not know, and read another value.
+fn understands(view: &ClusterView<'_>, declared: &App, node: NodeId) -> bool {
+    view.state
+        .node(node)
+        .is_some_and(|status| declared.current.spec.reader_capabilities().all(|name| status.facts.has(name)))
+}
+
 /// Constraints may keep an app away from nodes that must not get its secrets, or that cannot reach its sources.
 fn is_suited(view: &ClusterView<'_>, declared: &App, node: NodeId) -> bool {
     declared.current.spec.constraints.iter().all(|constraint| constraint.is_met(view.label(node, &constraint.label)))
@@ -145,8 +153,9 @@ fn choose(
 ) -> Option<(NodeId, SessionId)> {
     let most = if view.may_miss_replicas() { MAX_APPS_BEFORE_ALL_REPORT } else { usize::MAX };
     let takes_any = waits_for_pool(view, declared);
-    let mut suited =
-        order.iter().filter(|(_, apps, node, _)| *apps < most && (takes_any || is_suited(view, declared, *node)));
+    let mut suited = order.iter().filter(|(_, apps, node, _)| {
+        *apps < most && understands(view, declared, *node) && (takes_any || is_suited(view, declared, *node))
+    });
     let entry = match failed.filter(|node| view.is_connected(*node)) {
         Some(failed) => suited.min_by_key(|(_, _, node, _)| (*node <= failed, *node)),
         None => suited.next(),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::{EgressRule, MetricPolicy, MetricSource, MetricValue};
+use bellows_types::metric_reading::MissingValue;
 use bellows_types::{AppId, NodeId, SessionId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +44,7 @@ pub struct MetricAssignment {
 pub struct ObservedMetric {
     /// Readings of another source under the same name do not count.
     pub source: MetricSource,
-    pub latest: Option<(Timestamp, Result<MetricValue, String>)>,
+    pub latest: Option<(Timestamp, Result<MetricValue, MissingValue>)>,
     /// Since when no reading has succeeded, if the latest has failed or there is none.
     pub failing_since: Option<Timestamp>,
     /// An event says that it cannot be read.

@@ -6,12 +6,13 @@ use bellows_core::input::{Input, Request};
 use bellows_core::model::SealedSecret;
 use bellows_core::model::command::{MetricUpdate, NodeState, Outcome};
 use bellows_core::view::trouble::TroubleKind;
-use bellows_types::app::metrics::{RedisQueue, RedisSource, SourceOptions};
+use bellows_types::app::metrics::{HeaderContent, QueueLibrary, RedisQueue, RedisSource, SourceHeader, SourceOptions};
 use bellows_types::app::{
     AppSpec, Autoscaling, MetricPolicy, MetricSource, MetricValue, Scale, ScalingPolicy, StandbyMode, StandbyPolicy,
 };
-use bellows_types::metric_reading::MetricReading;
-use bellows_types::{Activity, Millis};
+use bellows_types::capability::{METRIC_HEADERS, NAMED_QUEUES};
+use bellows_types::metric_reading::{MetricReading, MissingValue};
+use bellows_types::{Activity, Millis, feature_level};
 
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, elastic, remove, route, sized};
@@ -58,9 +59,13 @@ fn cluster_with(spec: AppSpec) -> (TestCluster, AppId) {
 
 /// The assigned agent reports this once a second.
 fn read(cluster: &mut TestCluster, app: AppId, result: Result<u64, &str>, seconds: u64) {
+    report(cluster, app, &result.map(MetricValue::whole).map_err(MissingValue::from), seconds);
+}
+
+fn report(cluster: &mut TestCluster, app: AppId, result: &Result<MetricValue, MissingValue>, seconds: u64) {
     for _ in 0..seconds {
         let (node, session, assignment) = cluster.metric_readers[&app].clone();
-        let result = result.map(MetricValue::whole).map_err(str::to_owned);
+        let result = result.clone();
         let readings = vec![MetricReading { app, version: assignment.version, name: "backlog".to_owned(), result }];
         cluster.step(Input::Metrics { node, session, readings });
         cluster.run(Millis(1_000));
@@ -105,6 +110,62 @@ fn a_failed_or_stale_reading_never_scales_down() {
     let codes =
         cluster.events.iter().map(|event| event.reason.code.to_string()).filter(|code| code.starts_with("metric_"));
     assert_eq!(codes.collect::<Vec<_>>(), ["metric_missing", "metric_read", "metric_missing"]);
+}
+
+#[test]
+fn a_partial_reading_scales_up_but_never_down() {
+    let (mut cluster, app) = cluster_with(worker(polled(None), Some(2)));
+    for (at_least, seconds, replicas) in [(10, 2, 1), (10, 12, 2), (50, 2, 5), (10, 30, 5), (0, 30, 5)] {
+        let partial = MissingValue { cause: "it is partial".to_owned(), at_least: MetricValue::whole(at_least) };
+        report(&mut cluster, app, &Err(partial), seconds);
+        assert_eq!(cluster.running(app).len(), replicas, "with at least {at_least} jobs");
+    }
+    read(&mut cluster, app, Ok(10), 8);
+    assert_eq!(cluster.running(app).len(), 1);
+}
+
+/// Returns each source of feature level 11, with the capability that its reader needs.
+fn newer_sources() -> [(MetricSource, &'static str); 2] {
+    let options = SourceOptions { period: Millis(1_000), ..SourceOptions::default() };
+    let queue = RedisQueue::Named { library: QueueLibrary::Rq, name: "mail".to_owned(), prefix: None };
+    let redis = RedisSource { address: "queue".to_owned(), database: 0, tls: false, queue };
+    let named = MetricSource::Redis(redis, options.clone());
+    let headers = vec![SourceHeader { name: "X-Team".to_owned(), value: HeaderContent::Text("shop".to_owned()) }];
+    let options = SourceOptions { headers, ..options };
+    let http = MetricSource::Http { url: "http://queue".to_owned(), field: String::new(), options };
+    [(named, NAMED_QUEUES), (http, METRIC_HEADERS)]
+}
+
+#[test]
+fn named_queues_and_headers_need_their_feature_level() {
+    for (source, _) in newer_sources() {
+        let mut cluster = TestCluster::new(Config { feature_level: feature_level::ROLLOUTS - 1, ..Config::default() });
+        let outcome = cluster.request(apply(worker(source, None)));
+        assert!(format!("{outcome:?}").contains("needs feature level 11"), "{outcome:?}");
+    }
+}
+
+#[test]
+fn an_earlier_agent_reads_no_source_with_fields_that_it_would_drop() {
+    for (source, capability) in newer_sources() {
+        let (mut cluster, app) = cluster_with(worker(polled(None), None));
+        let downgrade = |cluster: &mut TestCluster, node| {
+            cluster.disconnect(node);
+            cluster.agents.get_mut(&node).expect("it has joined").facts.capabilities.remove(capability);
+            cluster.connect(node);
+            cluster.run(Millis(200));
+        };
+        [NodeId(1), NodeId(2)].into_iter().for_each(|node| downgrade(&mut cluster, node));
+        assert!(cluster.metric_readers.contains_key(&app));
+
+        cluster.request(apply(worker(source, None)));
+        cluster.run(Millis(200));
+        assert!(!cluster.metric_readers.contains_key(&app), "{capability}");
+
+        let upgraded = cluster.join("n3", sized(8_000), Default::default());
+        cluster.run(Millis(200));
+        assert_eq!(reader(&cluster, app), upgraded);
+    }
 }
 
 #[test]

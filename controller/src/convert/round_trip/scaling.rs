@@ -3,7 +3,7 @@
 use bellows_core::model::command::{Change, MetricUpdate, OverrideRequest};
 use bellows_core::model::pools::{PoolChange, PoolRecords, PoolServer, PoolStep, ServerPhase};
 use bellows_types::Timestamp;
-use bellows_types::app::metrics::{RedisQueue, RedisSource, SourceOptions};
+use bellows_types::app::metrics::{HeaderContent, QueueLibrary, RedisQueue, RedisSource, SourceHeader, SourceOptions};
 use bellows_types::app::{MetricPolicy, MetricSource, MetricValue, ScheduleWindow};
 use bellows_types::{Generation, Millis};
 use proptest::collection::btree_map;
@@ -14,13 +14,16 @@ use proptest::prelude::*;
 const NAME: &str = "[a-z]{1,6}";
 
 fn options() -> impl Strategy<Value = SourceOptions> {
-    (any::<u64>(), of(NAME), of(NAME), of(NAME), of(NAME)).prop_map(
-        |(period, username, password_secret, token_secret, ca_secret)| SourceOptions {
+    let value = prop_oneof![NAME.prop_map(HeaderContent::Text), NAME.prop_map(HeaderContent::Secret)];
+    let headers = vec((NAME, value).prop_map(|(name, value)| SourceHeader { name, value }), 0..3);
+    (any::<u64>(), of(NAME), of(NAME), of(NAME), of(NAME), headers).prop_map(
+        |(period, username, password_secret, token_secret, ca_secret, headers)| SourceOptions {
             period: Millis(period),
             username,
             password_secret,
             token_secret,
             ca_secret,
+            headers,
         },
     )
 }
@@ -29,6 +32,8 @@ pub(super) fn metric() -> impl Strategy<Value = MetricPolicy> {
     let queue = prop_oneof![
         (NAME, vec(NAME, 0..3)).prop_map(|(key, in_progress)| RedisQueue::List { key, in_progress }),
         (NAME, of(NAME)).prop_map(|(key, group)| RedisQueue::Stream { key, group }),
+        (proptest::sample::select(QueueLibrary::ALL.to_vec()), NAME, of(NAME))
+            .prop_map(|(library, name, prefix)| RedisQueue::Named { library, name, prefix }),
     ];
     let redis = (NAME, any::<(u32, bool)>(), queue).prop_map(|(address, (database, tls), queue)| RedisSource {
         address,

@@ -10,8 +10,11 @@ use super::validate::{NAME_RULE, Validator, number};
 use super::{AppSpec, Scale};
 use crate::units::Millis;
 
+mod headers;
 #[cfg(feature = "wire")]
 mod wire;
+
+pub use headers::{HeaderContent, SourceHeader, header_problem};
 
 pub const MAX_METRICS: usize = 16;
 /// Limit of a key, a URL, a query and a user name.
@@ -73,6 +76,41 @@ pub struct RedisSource {
 pub enum RedisQueue {
     List { key: String, in_progress: Vec<String> },
     Stream { key: String, group: Option<String> },
+    Named { library: QueueLibrary, name: String, prefix: Option<String> },
+}
+
+/// A library that keeps queues of jobs in Redis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QueueLibrary {
+    Celery,
+    Rq,
+    BullMq,
+    Sidekiq,
+}
+
+impl QueueLibrary {
+    pub const ALL: [Self; 4] = [Self::Celery, Self::Rq, Self::BullMq, Self::Sidekiq];
+
+    /// Returns its name in app files and on the wire.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Celery => "celery",
+            Self::Rq => "rq",
+            Self::BullMq => "bullmq",
+            Self::Sidekiq => "sidekiq",
+        }
+    }
+
+    /// Returns what is wrong with the name of a queue, and what to do. A key in its place would read as an empty queue.
+    pub fn queue_problem(self, queue: &str) -> Option<(&'static str, &'static str)> {
+        let is_key = match self {
+            Self::BullMq => queue.contains(':'),
+            Self::Rq => queue.starts_with("rq:queue:"),
+            Self::Celery | Self::Sidekiq => false,
+        };
+        is_key
+            .then_some(("has a Redis key as `queue`", "use the name that your code gives the queue, for example mail"))
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +120,9 @@ pub struct SourceOptions {
     pub password_secret: Option<String>,
     pub token_secret: Option<String>,
     pub ca_secret: Option<String>,
+    /// Only for sources over HTTP.
+    #[serde(default)]
+    pub headers: Vec<SourceHeader>,
 }
 
 impl MetricSource {
@@ -97,7 +138,20 @@ impl MetricSource {
 impl MetricPolicy {
     pub fn secrets(&self) -> impl Iterator<Item = &str> {
         let options = self.source.options().into_iter();
-        options.flat_map(|one| [&one.password_secret, &one.token_secret, &one.ca_secret]).filter_map(Option::as_deref)
+        let named = options.flat_map(|one| [&one.password_secret, &one.token_secret, &one.ca_secret]);
+        named.filter_map(Option::as_deref).chain(self.headers().iter().filter_map(SourceHeader::secret))
+    }
+
+    fn headers(&self) -> &[SourceHeader] {
+        self.source.options().map_or(&[], |options| &options.headers)
+    }
+
+    pub fn has_headers(&self) -> bool {
+        !self.headers().is_empty()
+    }
+
+    pub fn has_named_queue(&self) -> bool {
+        matches!(self.source, MetricSource::Redis(RedisSource { queue: RedisQueue::Named { .. }, .. }, _))
     }
 
     pub fn is_pushed(&self) -> bool {
@@ -116,12 +170,18 @@ impl MetricPolicy {
             validator.require_range(bounds::METRIC_PERIOD_MS, &format!("{field}.period"), options.period.0, Millis);
             let has_both = options.password_secret.is_some() && options.token_secret.is_some();
             validator.require(!has_both, field, "has a password and a token", "remove one");
+            if let Some((problem, advice)) = header_problem(options) {
+                validator.reject(field, problem, advice);
+            }
         }
         let texts = match &self.source {
             MetricSource::Pushed { max_age } => {
                 return validator.require_range(bounds::MAX_AGE_MS, &format!("{field}.max_age"), max_age.0, Millis);
             }
-            MetricSource::Redis(redis, _) => return redis.validate(validator, field),
+            MetricSource::Redis(redis, _) => {
+                validator.require(!self.has_headers(), field, "has headers, which Redis does not take", "remove them");
+                return redis.validate(validator, field);
+            }
             MetricSource::Prometheus { url, query, .. } => {
                 validator.require(!query.is_empty(), field, "has no query", "add one, for example sum(consumer_lag)");
                 [url, query]
@@ -139,8 +199,14 @@ impl RedisSource {
         let (key, others) = match &self.queue {
             RedisQueue::List { key, in_progress } => (key, in_progress.as_slice()),
             RedisQueue::Stream { key, group } => (key, group.as_slice()),
+            RedisQueue::Named { library, name, prefix } => {
+                if let Some((problem, advice)) = library.queue_problem(name) {
+                    validator.reject(field, problem, advice);
+                }
+                (name, prefix.as_slice())
+            }
         };
-        validator.require(!key.is_empty(), field, "names no queue", "set `list` or `stream`");
+        validator.require(!key.is_empty(), field, "names no queue", "set `queue`, `list` or `stream`");
         let advice = format!("use at most {MAX_IN_PROGRESS_KEYS}");
         validator.require(others.len() <= MAX_IN_PROGRESS_KEYS, field, "has too many keys in `in_progress`", advice);
         validate_lengths(validator, field, others.iter().chain([key]));

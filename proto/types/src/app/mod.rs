@@ -205,6 +205,8 @@ impl AppSpec {
             ("canary", !self.release.canary.is_empty()),
             ("stop_on_errors", self.release.ignores_errors),
             ("sticky", self.traffic.sticky.is_some()),
+            ("policy.metrics.redis.library", self.metrics().iter().any(MetricPolicy::has_named_queue)),
+            ("policy.metrics.headers", self.metrics().iter().any(MetricPolicy::has_headers)),
         ];
         fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
     }

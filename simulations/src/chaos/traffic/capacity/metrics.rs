@@ -52,7 +52,7 @@ impl Simulation {
                 && self.controllers[controller].paused_until <= self.now;
             let Some(node) = server.node.filter(|_| is_open) else { continue };
             let result = match self.now < self.traffic.capacity.metric_fails_until {
-                true => Err("connection refused".to_owned()),
+                true => Err("connection refused".into()),
                 false if is_hidden => Ok(MetricValue::whole(0)),
                 false => Ok(MetricValue::whole(self.known_jobs(index))),
             };
