@@ -1,9 +1,9 @@
 //! One GET request to the source of a metric. Redirects are not followed, so credentials go to no other host.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use bellows_types::app::metrics::SourceOptions;
+use bellows_types::app::metrics::{HeaderContent, SourceHeader, SourceOptions};
 use bellows_types::error_chain;
-use http::header::{ACCEPT, AUTHORIZATION, HOST, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, HOST, HeaderName, HeaderValue, USER_AGENT};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Body;
@@ -13,8 +13,10 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use url::{Position, Url};
 
+use super::SourceResult;
 use super::dial::SourceNetwork;
-use super::{MAX_ANSWER_BYTES, SourceResult};
+
+const MAX_ANSWER_BYTES: usize = 1 << 20;
 
 /// Returns the status, and the body if that is JSON.
 pub(super) async fn get_json(
@@ -60,6 +62,7 @@ where
 /// Fails unless the request has succeeded with a JSON document.
 pub(super) fn require_json((status, body): (StatusCode, Option<Value>)) -> SourceResult<Value> {
     match status {
+        StatusCode::PARTIAL_CONTENT => Err(format!("the answer is partial: it has status {status}")),
         _ if status.is_success() => body.ok_or_else(|| "the answer is not JSON".to_owned()),
         _ if status.is_redirection() => {
             Err(format!("the answer has status {status}; use the URL that it redirects to"))
@@ -80,7 +83,28 @@ fn request(network: &SourceNetwork, url: &Url, options: &SourceOptions) -> Sourc
         let credentials = format!("{}:{}", user.unwrap_or_default(), password.unwrap_or_default());
         request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(credentials)));
     }
-    request.body(String::new()).map_err(|error| format!("the URL or the token cannot be sent: {error}"))
+    let mut request =
+        request.body(String::new()).map_err(|error| format!("the URL or the token cannot be sent: {error}"))?;
+    for header in &options.headers {
+        let value = match &header.value {
+            HeaderContent::Text(text) => text,
+            HeaderContent::Secret(name) => network.secret(Some(name))?.unwrap_or_default(),
+        };
+        set_header(&mut request, header, value)?;
+    }
+    Ok(request)
+}
+
+/// Replaces a default such as `Host`. The value may be a credential, so no error repeats it.
+fn set_header(request: &mut Request<String>, header: &SourceHeader, value: &str) -> SourceResult<()> {
+    let name = HeaderName::try_from(&header.name).map_err(|_| "a header has an invalid name")?;
+    let mut value = HeaderValue::from_str(value).map_err(|_| {
+        let origin = header.secret().map_or_else(|| "the value".to_owned(), |secret| format!("secret {secret}"));
+        format!("{origin} cannot be sent as header {}; set it to one line without control characters", header.name)
+    })?;
+    value.set_sensitive(true);
+    request.headers_mut().insert(name, value);
+    Ok(())
 }
 
 #[cfg(test)]
@@ -91,6 +115,28 @@ mod tests {
     use hyper::body::{Bytes, Frame};
 
     use super::*;
+
+    #[test]
+    fn a_header_replaces_a_default_and_a_secret_cannot_add_lines() {
+        let header = SourceHeader { name: "Accept".to_owned(), value: HeaderContent::Secret("key".to_owned()) };
+        let mut request = Request::get("/").header(ACCEPT, "application/json").body(String::new()).expect("valid");
+        assert_eq!(set_header(&mut request, &header, "hidden"), Ok(()));
+        assert_eq!(request.headers().get_all(ACCEPT).iter().collect::<Vec<_>>(), ["hidden"]);
+        assert!(!format!("{request:?}").contains("hidden"));
+        for value in ["hidden\r\nX-Other: 1", "hidden\nmore", "hidden\0"] {
+            let error = set_header(&mut request, &header, value).expect_err("it would break the request");
+            assert!(
+                error.contains("secret key cannot be sent as header Accept") && !error.contains("hidden"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn partial_content_is_no_value() {
+        let error = require_json((StatusCode::PARTIAL_CONTENT, Some(1.into()))).expect_err("it is partial");
+        assert!(error.contains("partial"), "{error}");
+    }
 
     #[tokio::test]
     async fn an_answer_that_ends_abruptly_counts_only_if_it_is_complete_by_itself() {

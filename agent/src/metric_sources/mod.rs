@@ -16,7 +16,7 @@ use std::time::Duration;
 use bellows_proto::node::{self as wire, FromAgent, from_agent};
 use bellows_types::app::metrics::{READ_TIMEOUT, REPEAT_READING_AFTER, SourceOptions};
 use bellows_types::app::{MetricPolicy, MetricSource, MetricValue};
-use bellows_types::metric_reading::MetricReading;
+use bellows_types::metric_reading::{MetricReading, MissingValue};
 use bellows_types::wire::{InvalidField, convert_all};
 use bellows_types::{AppId, Millis};
 use tokio::sync::mpsc;
@@ -25,15 +25,16 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 pub(crate) use self::dial::SourceDialer;
 use self::dial::SourceNetwork;
+use self::redis::RedisReader;
 
-/// Limit of what a source may send for one reading.
-const MAX_ANSWER_BYTES: usize = 1 << 20;
 /// Shortest time between two attempts after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_READINGS_PER_MESSAGE: usize = 1_024;
 
 /// The value, or why there is none.
 type SourceResult<T = MetricValue> = Result<T, String>;
+/// As [`SourceResult`], for a source whose answer may be partial.
+type ReadingResult = Result<MetricValue, MissingValue>;
 
 /// The readers of one session. Dropping it stops them.
 pub(crate) struct MetricSources {
@@ -82,13 +83,14 @@ async fn read_regularly(network: SourceNetwork, metric: MetricPolicy, readings: 
     // Sources that were assigned together are not read at the same moments.
     let mut ticks = tokio::time::interval_at(Instant::now() + period.mul_f64(rand::random()), period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let (mut connection, mut reported) = (None, None);
+    let mut redis = None;
+    let mut reported = None;
     loop {
+        let result = tokio::time::timeout(duration(READ_TIMEOUT), read(&network, &metric.source, &mut redis)).await;
         let result =
-            tokio::time::timeout(duration(READ_TIMEOUT), read(&network, &metric.source, &mut connection)).await;
-        let result = result.unwrap_or_else(|_| Err(format!("the source has not answered within {READ_TIMEOUT}")));
+            result.unwrap_or_else(|_| Err(format!("the source has not answered within {READ_TIMEOUT}").into()));
         let has_failed = result.is_err();
-        let is_known = |(at, earlier): &(Instant, SourceResult)| {
+        let is_known = |(at, earlier): &(Instant, ReadingResult)| {
             *earlier == result && at.elapsed() < duration(REPEAT_READING_AFTER)
         };
         if !reported.as_ref().is_some_and(is_known) {
@@ -104,7 +106,7 @@ async fn read_regularly(network: SourceNetwork, metric: MetricPolicy, readings: 
             }
         }
         if has_failed {
-            connection = None;
+            redis.iter_mut().for_each(RedisReader::disconnect);
             // A long period must not prolong a short failure.
             tokio::time::sleep(RETRY_DELAY.max(period.min(duration(READ_TIMEOUT)))).await;
         } else {
@@ -113,16 +115,18 @@ async fn read_regularly(network: SourceNetwork, metric: MetricPolicy, readings: 
     }
 }
 
-async fn read(
-    network: &SourceNetwork,
-    source: &MetricSource,
-    connection: &mut Option<redis::RedisConnection>,
-) -> SourceResult {
+async fn read(network: &SourceNetwork, source: &MetricSource, redis: &mut Option<RedisReader>) -> ReadingResult {
     match source {
-        MetricSource::Redis(source, options) => redis::read(network, source, options, connection).await,
+        MetricSource::Redis(source, options) => {
+            let reader = match redis {
+                Some(reader) => reader,
+                None => redis.insert(RedisReader::for_app(network, source, options)?),
+            };
+            reader.read(&source.queue).await
+        }
         MetricSource::Prometheus { url, query, options } => prometheus::read(network, url, query, options).await,
-        MetricSource::Http { url, field, options } => json::read(network, url, field, options).await,
-        MetricSource::Pushed { .. } => Err("a pushed metric is not read".to_owned()),
+        MetricSource::Http { url, field, options } => Ok(json::read(network, url, field, options).await?),
+        MetricSource::Pushed { .. } => Err("a pushed metric is not read".into()),
     }
 }
 
