@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 
-use super::client::{CountResult, Query, RedisClient};
+use super::client::{CountResult, KeyQuery, RedisClient};
 use super::tally::JobTally;
 
 /// The score of a delayed job is its time in milliseconds, followed by 12 bits for the order within a millisecond.
@@ -12,13 +12,13 @@ pub(super) async fn count(client: &mut RedisClient, prefix: &str, queue: &str, t
     let key = |name| format!("{prefix}:{queue}:{name}");
     let last_due = (Timestamp::now().as_millisecond() + 1) * SCORES_PER_MILLISECOND - 1;
     let queries = [
-        Query::new("HEXISTS", key("meta")).arg("paused"),
+        KeyQuery::new("HEXISTS", key("meta")).arg("paused"),
         // Delayed jobs, retries, and the next run of each scheduler.
-        Query::new("ZCOUNT", key("delayed")).arg(("-inf", last_due)),
-        Query::new("ZCARD", key("prioritized")),
-        Query::new("LLEN", key("wait")),
+        KeyQuery::new("ZCOUNT", key("delayed")).arg(("-inf", last_due)),
+        KeyQuery::new("ZCARD", key("prioritized")),
+        KeyQuery::new("LLEN", key("wait")),
         // This includes the jobs of dead workers. Only another worker finds that those have stalled.
-        Query::new("LLEN", key("active")),
+        KeyQuery::new("LLEN", key("active")),
     ];
     match client.all(&queries).await?[..] {
         [1, .., running] => tally.add([running]),

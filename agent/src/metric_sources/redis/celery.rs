@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use regex::RegexBuilder;
 use serde::Deserialize;
 
-use super::client::{CountError, CountResult, Query, RedisClient, is_wrong_type};
+use super::client::{CountError, CountResult, KeyQuery, RedisClient, is_wrong_type};
 use super::pages::{Pages, SCAN_BYTES};
 use super::tally::JobTally;
 
@@ -39,14 +39,15 @@ pub(super) async fn count_waiting(
     let of_priorities =
         SEPARATORS.iter().flat_map(|separator| (1..=9).map(move |step| format!("{queue}{separator}{step}")));
     let names: Vec<String> = [queue.to_owned()].into_iter().chain(of_priorities).collect();
-    let queries: Vec<Query> = names.iter().map(|name| Query::new("LLEN", format!("{prefix}{name}"))).collect();
+    let queries: Vec<KeyQuery> = names.iter().map(|name| KeyQuery::new("LLEN", format!("{prefix}{name}"))).collect();
     let replies = client.replies(&queries).await?;
     for ((name, query), reply) in names.iter().zip(&queries).zip(replies) {
         // `mail:1` may also be another program's key, or another queue.
         let is_ambiguous = name[queue.len()..].starts_with(':');
         let length = if is_ambiguous && is_wrong_type(&reply) { 0 } else { query.parse(reply)? };
-        let is_other_queue =
-            is_ambiguous && length > 0 && client.one(Query::new("EXISTS", format!("{prefix}{BINDINGS}{name}"))).await?;
+        let is_other_queue = is_ambiguous
+            && length > 0
+            && client.one(KeyQuery::new("EXISTS", format!("{prefix}{BINDINGS}{name}"))).await?;
         tally.add((!is_other_queue).then_some(length));
     }
     Ok(())
@@ -72,9 +73,9 @@ impl TakenTasks {
         tally: &mut JobTally,
     ) -> CountResult {
         let key = format!("{prefix}{UNACKED}");
-        let tags: BTreeSet<Vec<u8>> = match client.one(Query::new("HLEN", &key)).await? {
+        let tags: BTreeSet<Vec<u8>> = match client.one(KeyQuery::new("HLEN", &key)).await? {
             0 => BTreeSet::new(),
-            1..=MAX_TAKEN_TASKS => client.one(Query::new("HKEYS", &key)).await?,
+            1..=MAX_TAKEN_TASKS => client.one(KeyQuery::new("HKEYS", &key)).await?,
             taken => {
                 return Err(CountError::CutOff(format!(
                     "Celery's workers hold {taken} tasks, and at most {MAX_TAKEN_TASKS} are examined; prefetch or delay fewer tasks"
@@ -106,7 +107,7 @@ impl TakenTasks {
                 || CountError::CutOff(format!("{} tasks that Celery's workers hold are not examined yet", tags.len()));
             let (page, rest) = tags.split_at(pages.next_length(client).ok_or_else(cut_off)?.min(tags.len()));
             let entries: Vec<Option<Vec<u8>>> =
-                client.one(Query::new("HMGET", format!("{}{UNACKED}", routes.prefix)).arg(page)).await?;
+                client.one(KeyQuery::new("HMGET", format!("{}{UNACKED}", routes.prefix)).arg(page)).await?;
             // A task that has finished meanwhile has no entry.
             for (tag, entry) in page.iter().zip(entries).filter_map(|(tag, entry)| Some((tag, entry?))) {
                 self.0.insert(tag.clone(), routes.classify(client, &entry).await?);
@@ -154,7 +155,7 @@ impl QueueRoutes<'_> {
     async fn is_bound(&mut self, client: &mut RedisClient, exchange: String, routing_key: &str) -> CountResult<bool> {
         if !self.bindings.contains_key(&exchange) {
             // This returns the whole set if it is smaller than the limit.
-            let query = Query::new("SRANDMEMBER", format!("{}{BINDINGS}{exchange}", self.prefix)).arg(MAX_BINDINGS);
+            let query = KeyQuery::new("SRANDMEMBER", format!("{}{BINDINGS}{exchange}", self.prefix)).arg(MAX_BINDINGS);
             self.bindings.insert(exchange.clone(), client.one(query).await?);
         }
         let bindings = &self.bindings[&exchange];

@@ -37,6 +37,8 @@ pub(super) enum CountError {
     /// The user's ACL forbids a command or a key.
     #[error("{0}; allow it for this user")]
     Denied(String),
+    #[error("{0}")]
+    WrongType(String),
     /// The reading has reached a limit that protects Redis.
     #[error("{0}")]
     CutOff(String),
@@ -45,13 +47,13 @@ pub(super) enum CountError {
 }
 
 /// A command that reads one key.
-pub(super) struct Query {
+pub(super) struct KeyQuery {
     name: &'static str,
     key: String,
     command: Cmd,
 }
 
-impl Query {
+impl KeyQuery {
     pub(super) fn new(name: &'static str, key: impl Into<String>) -> Self {
         let key = key.into();
         let mut command = Cmd::new();
@@ -68,6 +70,7 @@ impl Query {
         let describe = |cause: &dyn std::fmt::Display| format!("Redis has refused {} {}: {cause}", self.name, self.key);
         match reply {
             Value::ServerError(error) if error.code() == "NOPERM" => Err(CountError::Denied(describe(&error))),
+            Value::ServerError(error) if error.code() == "WRONGTYPE" => Err(CountError::WrongType(describe(&error))),
             Value::ServerError(error) => Err(CountError::Failed(describe(&error))),
             // The parser's error would repeat the reply, which may hold the arguments of jobs.
             reply => T::from_redis_value(reply).map_err(|_| {
@@ -123,22 +126,22 @@ impl RedisClient {
         self.moved.clear();
     }
 
-    pub(super) async fn one<T: FromRedisValue>(&mut self, query: Query) -> CountResult<T> {
+    pub(super) async fn one<T: FromRedisValue>(&mut self, query: KeyQuery) -> CountResult<T> {
         let reply = self.reply(&query).await?;
         query.parse(reply)
     }
 
-    pub(super) async fn all<T: FromRedisValue>(&mut self, queries: &[Query]) -> CountResult<Vec<T>> {
+    pub(super) async fn all<T: FromRedisValue>(&mut self, queries: &[KeyQuery]) -> CountResult<Vec<T>> {
         let replies = self.replies(queries).await?;
         queries.iter().zip(replies).map(|(query, reply)| query.parse(reply)).collect()
     }
 
-    pub(super) async fn reply(&mut self, query: &Query) -> CountResult<Value> {
+    pub(super) async fn reply(&mut self, query: &KeyQuery) -> CountResult<Value> {
         Ok(self.replies(std::slice::from_ref(query)).await?.pop().unwrap_or(Value::Nil))
     }
 
     /// Asks only the node that holds the key `beside`. Returns `None` if that refuses or redirects the query.
-    pub(super) async fn probe<T: FromRedisValue>(&mut self, beside: &str, query: Query) -> CountResult<Option<T>> {
+    pub(super) async fn probe<T: FromRedisValue>(&mut self, beside: &str, query: KeyQuery) -> CountResult<Option<T>> {
         let node = self.node_of(beside).to_owned();
         match self.send(&node, &[&query.command]).await?.pop() {
             Some(Value::ServerError(_)) | None => Ok(None),
@@ -147,12 +150,12 @@ impl RedisClient {
     }
 
     /// Runs the queries in their order, also across nodes. A reply may be an error of the server.
-    pub(super) async fn replies(&mut self, queries: &[Query]) -> CountResult<Vec<Value>> {
+    pub(super) async fn replies(&mut self, queries: &[KeyQuery]) -> CountResult<Vec<Value>> {
         let mut replies = Vec::new();
         let mut redirections = 0;
         while let Some(next) = queries.get(replies.len()) {
             let node = self.node_of(&next.key).to_owned();
-            let batch: Vec<&Query> =
+            let batch: Vec<&KeyQuery> =
                 queries[replies.len()..].iter().take_while(|query| self.node_of(&query.key) == node).collect();
             let commands: Vec<&Cmd> = batch.iter().map(|query| &query.command).collect();
             for (query, mut reply) in batch.iter().zip(self.send(&node, &commands).await?) {
@@ -172,7 +175,7 @@ impl RedisClient {
         Ok(replies)
     }
 
-    async fn ask(&mut self, node: &str, query: &Query) -> CountResult<Value> {
+    async fn ask(&mut self, node: &str, query: &KeyQuery) -> CountResult<Value> {
         let mut replies = self.send(node, &[&redis::cmd("ASKING"), &query.command]).await?.into_iter();
         match replies.next() {
             Some(refusal @ Value::ServerError(_)) => Ok(refusal),

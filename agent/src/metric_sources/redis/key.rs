@@ -3,7 +3,7 @@
 use bellows_types::app::metrics::QueueLibrary;
 
 use super::celery::{BINDINGS, DEFAULT_SEPARATOR, MAX_BINDINGS, default_priority_lists};
-use super::client::{CountError, CountResult, Query, RedisClient, is_wrong_type};
+use super::client::{CountError, CountResult, KeyQuery, RedisClient, is_wrong_type};
 
 /// A longer string is not a count.
 const MAX_COUNTER_BYTES: usize = 20;
@@ -19,12 +19,12 @@ pub(super) struct LibraryQueue {
 /// Returns the number of elements of a key of any type, or the value of a counter.
 pub(super) async fn size(client: &mut RedisClient, key: &str) -> CountResult<u64> {
     // Most keys are lists, whose user then needs no other command.
-    let length = Query::new("LLEN", key);
+    let length = KeyQuery::new("LLEN", key);
     let reply = client.reply(&length).await?;
     if !is_wrong_type(&reply) {
         return length.parse(reply);
     }
-    let command = match client.one::<String>(Query::new("TYPE", key)).await?.as_str() {
+    let command = match client.one::<String>(KeyQuery::new("TYPE", key)).await?.as_str() {
         "none" | "list" => "LLEN",
         "zset" => "ZCARD",
         "set" => "SCARD",
@@ -37,11 +37,11 @@ pub(super) async fn size(client: &mut RedisClient, key: &str) -> CountResult<u64
             )));
         }
     };
-    client.one(Query::new(command, key)).await
+    client.one(KeyQuery::new(command, key)).await
 }
 
 async fn counter(client: &mut RedisClient, key: &str) -> CountResult<u64> {
-    let bytes: Vec<u8> = client.one(Query::new("GETRANGE", key).arg((0, MAX_COUNTER_BYTES))).await?;
+    let bytes: Vec<u8> = client.one(KeyQuery::new("GETRANGE", key).arg((0, MAX_COUNTER_BYTES))).await?;
     let text = str::from_utf8(&bytes).ok().filter(|text| text.len() <= MAX_COUNTER_BYTES);
     text.and_then(|text| text.parse().ok()).ok_or_else(|| {
         CountError::Failed(format!("key {key} is a string, but not a whole number from 0; name another key"))
@@ -54,19 +54,19 @@ pub(super) async fn find_queue(client: &mut RedisClient, key: &str) -> CountResu
         Ok(Some(LibraryQueue { library, name: name.to_owned(), prefix: prefix.map(str::to_owned) }))
     };
     // This also finds the key's node in a cluster.
-    if is_wrong_type(&client.reply(&Query::new("LLEN", key)).await?) {
+    if is_wrong_type(&client.reply(&KeyQuery::new("LLEN", key)).await?) {
         return Ok(None);
     }
     if let Some(name) = key.strip_prefix("rq:queue:") {
         return found(QueueLibrary::Rq, name, None);
     }
     if let Some((prefix, name)) = key.strip_suffix(":wait").and_then(|queue| queue.rsplit_once(':'))
-        && client.probe(key, Query::new("EXISTS", format!("{prefix}:{name}:meta"))).await? == Some(true)
+        && client.probe(key, KeyQuery::new("EXISTS", format!("{prefix}:{name}:meta"))).await? == Some(true)
     {
         return found(QueueLibrary::BullMq, name, Some(prefix));
     }
     if let Some(name) = key.strip_prefix("queue:")
-        && client.probe(key, Query::new("SISMEMBER", "queues").arg(name)).await? == Some(true)
+        && client.probe(key, KeyQuery::new("SISMEMBER", "queues").arg(name)).await? == Some(true)
     {
         return found(QueueLibrary::Sidekiq, name, None);
     }
@@ -78,11 +78,11 @@ pub(super) async fn find_queue(client: &mut RedisClient, key: &str) -> CountResu
 
 /// A queue is bound to the exchange with its own name, to the default exchange, or to one that only its tasks name.
 async fn is_of_celery(client: &mut RedisClient, key: &str) -> CountResult<bool> {
-    let traces = Query::new("EXISTS", format!("{BINDINGS}{key}")).arg(&default_priority_lists(key));
+    let traces = KeyQuery::new("EXISTS", format!("{BINDINGS}{key}")).arg(&default_priority_lists(key));
     if client.probe::<u64>(key, traces).await?.is_some_and(|keys| keys > 0) {
         return Ok(true);
     }
-    let of_default = Query::new("SRANDMEMBER", format!("{BINDINGS}celery")).arg(MAX_BINDINGS);
+    let of_default = KeyQuery::new("SRANDMEMBER", format!("{BINDINGS}celery")).arg(MAX_BINDINGS);
     let bindings: Option<Vec<String>> = client.probe(key, of_default).await?;
     Ok(bindings.iter().flatten().any(|binding| binding.ends_with(&format!("{DEFAULT_SEPARATOR}{key}"))))
 }

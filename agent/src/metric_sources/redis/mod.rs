@@ -133,10 +133,10 @@ impl RedisReader {
         if let Some(queue) = &queue {
             let counted = self.count_queue(queue, tally).await;
             tally.go_on_after(counted);
-            if !tally.is_denied() {
+            if !tally.has_unfit_key() {
                 return self.add_sizes(in_progress.iter().filter(|key| *key != UNACKED), tally).await;
             }
-            // The user's ACL was written for the sizes of fewer keys.
+            // The ACL allows only the sizes of fewer keys, or the keys only have the names that a library uses.
             *tally = JobTally::default();
         }
         let keys = basic_keys(list, in_progress, queue.as_ref().or(self.found.as_ref()));

@@ -2,21 +2,21 @@
 
 use jiff::Timestamp;
 
-use super::client::{CountResult, Query, RedisClient};
+use super::client::{CountResult, KeyQuery, RedisClient};
 use super::tally::JobTally;
 
 pub(super) async fn count(client: &mut RedisClient, prefix: &str, queue: &str, tally: &mut JobTally) -> CountResult {
     let queries = [
-        Query::new("EXISTS", format!("{prefix}:suspended")),
+        KeyQuery::new("EXISTS", format!("{prefix}:suspended")),
         // Delayed jobs and retries, by their time in seconds.
-        Query::new("ZCOUNT", format!("{prefix}:scheduled:{queue}")).arg(("-inf", Timestamp::now().as_second())),
+        KeyQuery::new("ZCOUNT", format!("{prefix}:scheduled:{queue}")).arg(("-inf", Timestamp::now().as_second())),
         // Jobs whose dependencies have finished.
-        Query::new("ZCARD", format!("{prefix}:ready:{queue}")),
-        Query::new("LLEN", format!("{prefix}:queue:{queue}")),
+        KeyQuery::new("ZCARD", format!("{prefix}:ready:{queue}")),
+        KeyQuery::new("LLEN", format!("{prefix}:queue:{queue}")),
         // Jobs that a worker has taken, and not yet started.
-        Query::new("LLEN", format!("{prefix}:queue:{queue}:intermediate")),
+        KeyQuery::new("LLEN", format!("{prefix}:queue:{queue}:intermediate")),
         // This includes the jobs of dead workers. Only another worker retries those, or marks them as failed.
-        Query::new("ZCARD", format!("{prefix}:wip:{queue}")),
+        KeyQuery::new("ZCARD", format!("{prefix}:wip:{queue}")),
     ];
     match client.all(&queries).await?[..] {
         [1, .., running] => tally.add([running]),

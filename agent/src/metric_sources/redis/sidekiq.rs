@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::Deserialize;
 
-use super::client::{CountError, CountResult, Query, RedisClient};
+use super::client::{CountError, CountResult, KeyQuery, RedisClient};
 use super::pages::{Pages, SCAN_BYTES};
 use super::tally::JobTally;
 
@@ -36,7 +36,7 @@ impl SidekiqJobs {
             tally.go_on_after(due.update(client, &format!("{prefix}{set}"), queue).await);
             tally.add([due.own]);
         }
-        tally.add([client.one(Query::new("LLEN", format!("{prefix}queue:{queue}"))).await?]);
+        tally.add([client.one(KeyQuery::new("LLEN", format!("{prefix}queue:{queue}"))).await?]);
         let updated = self.update_running(client, prefix, queue).await;
         tally.add(self.running.values().map(|(_, jobs)| *jobs));
         updated
@@ -47,9 +47,11 @@ impl SidekiqJobs {
         let mut known = std::mem::take(&mut self.running);
         // This returns the whole set if it is smaller than the limit.
         let processes: Vec<String> =
-            client.one(Query::new("SRANDMEMBER", format!("{prefix}processes")).arg(MAX_PROCESSES + 1)).await?;
-        let queries: Vec<Query> =
-            processes.iter().map(|name| Query::new("HMGET", format!("{prefix}{name}")).arg(("busy", "beat"))).collect();
+            client.one(KeyQuery::new("SRANDMEMBER", format!("{prefix}processes")).arg(MAX_PROCESSES + 1)).await?;
+        let queries: Vec<KeyQuery> = processes
+            .iter()
+            .map(|name| KeyQuery::new("HMGET", format!("{prefix}{name}")).arg(("busy", "beat")))
+            .collect();
         let states: Vec<Vec<Option<String>>> = client.all(&queries).await?;
 
         let mut changed = Vec::new();
@@ -70,9 +72,9 @@ impl SidekiqJobs {
             let page = changed.split_off(changed.len().saturating_sub(length));
             // Early versions of Sidekiq 6 name the hash `workers`.
             let of_process = |(process, _): &(&String, _)| {
-                ["work", "workers"].map(|hash| Query::new("HVALS", format!("{prefix}{process}:{hash}")))
+                ["work", "workers"].map(|hash| KeyQuery::new("HVALS", format!("{prefix}{process}:{hash}")))
             };
-            let queries: Vec<Query> = page.iter().flat_map(of_process).collect();
+            let queries: Vec<KeyQuery> = page.iter().flat_map(of_process).collect();
             let jobs: Vec<Vec<Vec<u8>>> = client.all(&queries).await?;
             for ((process, beat), hashes) in page.into_iter().zip(jobs.chunks(2)) {
                 self.running.insert(process.clone(), (beat.clone(), count_own(hashes.iter().flatten(), queue)));
@@ -102,10 +104,10 @@ impl DueJobs {
     async fn update(&mut self, client: &mut RedisClient, key: &str, queue: &str) -> CountResult {
         let earlier = std::mem::take(self);
         let now = Timestamp::now().as_duration().as_secs_f64();
-        let due: usize = client.one(Query::new("ZCOUNT", key).arg(("-inf", now))).await?;
+        let due: usize = client.one(KeyQuery::new("ZCOUNT", key).arg(("-inf", now))).await?;
         if (1..=due).contains(&earlier.examined) {
             let rank = earlier.examined - 1;
-            let found: Vec<Vec<u8>> = client.one(Query::new("ZRANGE", key).arg((rank, rank))).await?;
+            let found: Vec<Vec<u8>> = client.one(KeyQuery::new("ZRANGE", key).arg((rank, rank))).await?;
             if found.first() == Some(&earlier.last) {
                 *self = earlier;
             }
@@ -120,7 +122,7 @@ impl DueJobs {
                 ))
             };
             let end = due.min(self.examined + pages.next_length(client).ok_or_else(cut_off)?);
-            let mut jobs: Vec<Vec<u8>> = client.one(Query::new("ZRANGE", key).arg((self.examined, end - 1))).await?;
+            let mut jobs: Vec<Vec<u8>> = client.one(KeyQuery::new("ZRANGE", key).arg((self.examined, end - 1))).await?;
             self.own += count_own(&jobs, queue);
             self.examined += jobs.len();
             // The set ends early if Sidekiq has taken jobs meanwhile.

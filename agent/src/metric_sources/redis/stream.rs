@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use redis::{FromRedisValue, Value};
 
-use super::client::{CountError, CountResult, Query, RedisClient};
+use super::client::{CountError, CountResult, KeyQuery, RedisClient};
 use super::pages::{Pages, SCAN_BYTES};
 use super::tally::JobTally;
 
@@ -31,7 +31,7 @@ impl UnreadEntries {
         group: Option<&str>,
         tally: &mut JobTally,
     ) -> CountResult {
-        let length: u64 = client.one(Query::new("XLEN", key)).await?;
+        let length: u64 = client.one(KeyQuery::new("XLEN", key)).await?;
         let Some(group) = find_group(client, key, group, length).await? else {
             tally.add([length]);
             return Ok(());
@@ -88,10 +88,10 @@ async fn find_group(
     length: u64,
 ) -> CountResult<Option<BTreeMap<String, Value>>> {
     // Entries stay pending when they are trimmed. XINFO fails for a missing key.
-    if name.is_none() || (length == 0 && !client.one::<bool>(Query::new("EXISTS", key)).await?) {
+    if name.is_none() || (length == 0 && !client.one::<bool>(KeyQuery::new("EXISTS", key)).await?) {
         return Ok(None);
     }
-    let groups: Vec<BTreeMap<String, Value>> = client.one(Query::new("XINFO GROUPS", key)).await?;
+    let groups: Vec<BTreeMap<String, Value>> = client.one(KeyQuery::new("XINFO GROUPS", key)).await?;
     Ok(groups.into_iter().find(|group| field::<String>(group, "name").as_deref() == name))
 }
 
@@ -105,7 +105,7 @@ async fn ids_after(
     let next = sequence.checked_add(1).map(|sequence| (time, sequence)).or_else(|| Some((time.checked_add(1)?, 0)));
     let Some((time, sequence)) = next else { return Ok(Vec::new()) };
     let entries: Vec<Vec<Value>> =
-        client.one(Query::new("XRANGE", key).arg((format!("{time}-{sequence}"), "+", "COUNT", most))).await?;
+        client.one(KeyQuery::new("XRANGE", key).arg((format!("{time}-{sequence}"), "+", "COUNT", most))).await?;
     let ids = entries.iter().map(|entry| parse_id(&String::from_redis_value_ref(entry.first()?).ok()?));
     ids.collect::<Option<_>>()
         .ok_or_else(|| CountError::Failed(format!("stream {key} has an entry with an invalid id")))

@@ -23,8 +23,9 @@ impl JobTally {
         self.missing = self.missing.take().or(part.err());
     }
 
-    pub(super) fn is_denied(&self) -> bool {
-        matches!(self.missing, Some(CountError::Denied(_)))
+    /// Returns whether a part is missing because a key is forbidden or has another type.
+    pub(super) fn has_unfit_key(&self) -> bool {
+        matches!(self.missing, Some(CountError::Denied(_) | CountError::WrongType(_)))
     }
 
     pub(super) fn into_value(self) -> Result<MetricValue, MissingValue> {

@@ -25,6 +25,8 @@ async fn a_key_of_any_type_has_a_size() {
         assert_eq!(jobs(&mut reader, &list("other", &["jobs"])).await, size, "{command}");
     }
     server.run("RPUSH other a");
+    server.run("SADD unacked b c");
+    assert_eq!(jobs(&mut reader, &list("other", &["unacked"])).await, 3, "only a hash of that name is Celery's");
     for text in ["many", "-1", "0000000000000000000000007"] {
         server.send(("SET", "jobs", text));
         assert_eq!(at_least(&mut reader, &list("other", &["jobs"]), "not a whole number").await, 1);
