@@ -162,7 +162,7 @@ fn a_source_is_read_with_the_rights_of_the_app_and_within_limits() {
     machine(&["busybox"]);
     let cluster = with_busybox(&["--nodes", "1"]);
     let cli = &cluster.dev.cli;
-    let script = r#"[sh, -c, "echo '{\"queue\": {\"messages\": 3}}' > /www/stats; dd if=/dev/zero of=/www/large bs=1k count=1100; exec httpd -f -p 8080 -h /www"]"#;
+    let script = r#"[sh, -c, "echo '{\"queue\": {\"messages\": 3}}' > /www/stats; dd if=/dev/zero of=/www/large bs=1k count=1100; cp /www/stats /www/private; echo /private:user:word > /www/httpd.conf; exec httpd -f -p 8080 -h /www -c /www/httpd.conf"]"#;
     let server = format!(
         "name: stats\ntenant: shop\nimage: busybox\ncommand: {script}\nports: [8080]\nallow: [default/allowed]\n"
     );
@@ -187,6 +187,13 @@ fn a_source_is_read_with_the_rights_of_the_app_and_within_limits() {
         until_explained(cli, name, expected);
     }
     assert!(on_node.accept().is_err(), "a port of the node was reached");
+
+    set_secret(cli, "login", "Basic d3Jvbmc=");
+    let private = "url: 'http://stats.shop.internal:8080/private', field: queue.messages";
+    cli.apply(&worker("allowed", &format!("http: {{{private}, headers: {{Authorization: {{secret: login}}}}}}")), &[]);
+    until_explained(cli, "allowed", "status 401");
+    set_secret(cli, "login", "Basic dXNlcjp3b3Jk\n");
+    until_explained(cli, "allowed", "jobs: 3 / 2 = 2");
     cluster.end();
 }
 
