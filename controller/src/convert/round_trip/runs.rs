@@ -5,7 +5,8 @@ use bellows_core::model::rollout::RolloutPhase;
 use bellows_core::model::runs::*;
 use bellows_core::model::{App, Model};
 use bellows_types::app::{
-    AppKind, AppNames, BeforeRelease, CanaryStep, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits, RunOptions,
+    AppKind, AppNames, Autoscaling, BeforeRelease, CanaryStep, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits,
+    RunOptions, Scale,
 };
 use bellows_types::{AppId, AppSpec, Millis, Permille, RevisionNumber, Timestamp};
 use proptest::collection::vec;
@@ -149,6 +150,9 @@ fn without_rollouts(mut app: App) -> App {
         revision.spec.release.canary.clear();
         revision.spec.release.ignores_errors = false;
         revision.spec.traffic.sticky = None;
+        if let Scale::Auto(policy) = &mut revision.spec.scale {
+            policy.metrics.retain(|metric| !metric.has_named_queue() && !metric.has_headers());
+        }
     }
     app
 }
@@ -176,6 +180,17 @@ proptest! {
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);
         prop_assert_eq!(stored.format, 10);
+        prop_assert_eq!(model_from_log(stored).expect("just converted").apps, model.apps);
+    }
+
+    #[test]
+    fn named_queues_and_headers_are_restored_and_rejected_by_earlier_releases(app in app().boxed(), metric in super::scaling::metric().boxed()) {
+        let is_new = metric.has_named_queue() || metric.has_headers();
+        let mut app = without_rollouts(app);
+        app.current.spec.scale = Scale::Auto(Autoscaling { metrics: vec![metric], ..Autoscaling::default() });
+        let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
+        let stored = model_to_log(&model);
+        prop_assert_eq!(stored.format == 10, is_new);
         prop_assert_eq!(model_from_log(stored).expect("just converted").apps, model.apps);
     }
 
