@@ -1,11 +1,11 @@
 //! Runs Bellows and both models on one trace.
 
-use bellows_sim::chaos::{self, ReplayOutcome, ReplayedApp};
+use bellows_sim::chaos::{self, ReplayOutcome, ReplayedApp, ReplayedLoad};
 use bellows_types::app::{Scale, ScalingPolicy};
 use bellows_types::{AppSpec, Millis};
 use serde::Serialize;
 
-use crate::measures::ReplayMeasures;
+use crate::measures::{Lateness, ReplayMeasures};
 use crate::models::{self, ModelledApp};
 use crate::trace::LoadTrace;
 
@@ -76,8 +76,7 @@ pub struct ScalerResult {
 pub struct ScalerComparison<'a> {
     pub app: &'a ReplayedApp,
     pub trace: &'a LoadTrace,
-    /// A request that takes longer is late.
-    pub late_after: Millis,
+    pub late: Lateness,
     /// Bellows, HPA, Knative.
     pub results: [ScalerResult; 3],
 }
@@ -127,26 +126,37 @@ fn modelled(app: &ReplayedApp) -> ModelledApp {
 }
 
 impl<'a> ScalerComparison<'a> {
-    pub fn run(app: &'a ReplayedApp, trace: &'a LoadTrace, late_after: Millis) -> Result<Self, ComparisonError> {
+    pub fn run(app: &'a ReplayedApp, trace: &'a LoadTrace, late: Lateness) -> Result<Self, ComparisonError> {
         check_replayable(&app.spec)?;
         let timeouts: Option<Vec<Millis>> =
             app.spec.traffic.routes.iter().map(|route| route.timeouts.request).collect();
         if let Some(timeout) = timeouts.and_then(|all| all.into_iter().max()).filter(|most| *most < app.service_time) {
             return Err(ComparisonError::Timeout { app: app.spec.name.clone(), timeout });
         }
-        let bellows = chaos::replay(app, &trace.arrivals, trace.length.0)
+        let load = ReplayedLoad {
+            durations: trace.durations.clone(),
+            ..ReplayedLoad::new(trace.arrivals.clone(), trace.length.0)
+        };
+        let duration = |index| load.duration(index).unwrap_or(app.service_time);
+        let bellows = chaos::replay(app, &load)
             .map_err(|reason| ComparisonError::Refused { app: app.spec.name.clone(), reason })?;
         let modelled = modelled(app);
         let outcomes = [
             (ComparedScaler::Bellows, bellows),
-            (ComparedScaler::HpaModel, models::hpa(&modelled, &trace.arrivals, trace.length.0)),
-            (ComparedScaler::KnativeModel, models::knative(&modelled, &trace.arrivals, trace.length.0)),
+            (ComparedScaler::HpaModel, models::hpa(&modelled, &load)),
+            (ComparedScaler::KnativeModel, models::knative(&modelled, &load)),
         ];
         let results = outcomes.map(|(autoscaler, outcome)| ScalerResult {
             autoscaler,
-            measures: ReplayMeasures::of(&outcome, late_after, trace.length),
+            measures: ReplayMeasures::of(&outcome, late, duration, trace.length),
             outcome,
         });
-        Ok(Self { app, trace, late_after, results })
+        Ok(Self { app, trace, late, results })
+    }
+
+    /// Returns whether the request with this index was late under one autoscaler.
+    pub fn is_late(&self, result: &ScalerResult, index: usize) -> bool {
+        let duration = self.trace.durations.as_ref().map_or(self.app.service_time, |durations| durations[index]);
+        self.late.is_late(result.outcome.latencies[index], duration)
     }
 }

@@ -4,6 +4,28 @@ use bellows_sim::chaos::ReplayOutcome;
 use bellows_types::Millis;
 use serde::Serialize;
 
+/// With [`Lateness::Waited`], even the quickest request may wait this long.
+pub const TOLERATED_WAIT: Millis = Millis(500);
+
+/// Decides which requests are late. Failed ones always are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lateness {
+    /// The request took longer than this.
+    After(Millis),
+    /// The request waited for longer than its own duration, and for longer than [`TOLERATED_WAIT`].
+    Waited,
+}
+
+impl Lateness {
+    pub fn is_late(self, latency: Option<Millis>, duration: Millis) -> bool {
+        let most = match self {
+            Self::After(most) => most,
+            Self::Waited => duration + duration.max(TOLERATED_WAIT),
+        };
+        latency.is_none_or(|latency| latency > most)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct ReplayMeasures {
     /// Includes the failed requests.
@@ -21,14 +43,16 @@ pub struct ReplayMeasures {
 }
 
 impl ReplayMeasures {
-    pub fn of(outcome: &ReplayOutcome, late_after: Millis, length: Millis) -> Self {
+    /// `duration` returns that of the request with an index.
+    pub fn of(outcome: &ReplayOutcome, late: Lateness, duration: impl Fn(usize) -> Millis, length: Millis) -> Self {
         let requests = outcome.latencies.len();
         let mut answered: Vec<Millis> = outcome.latencies.iter().flatten().copied().collect();
         answered.sort_unstable();
         let percentile = |percent: usize| answered.get((requests * percent).div_ceil(100).saturating_sub(1)).copied();
         let within_trace = outcome.replicas.iter().take_while(|(at, _)| *at < length.0);
         Self {
-            late: outcome.latencies.iter().filter(|latency| is_late(**latency, late_after)).count() as u64,
+            late: (0..requests).filter(|index| late.is_late(outcome.latencies[*index], duration(*index))).count()
+                as u64,
             failed: (requests - answered.len()) as u64,
             p50_ms: percentile(50),
             p95_ms: percentile(95),
@@ -46,10 +70,6 @@ impl ReplayMeasures {
     pub fn standby_replica_hours(&self) -> f64 {
         self.standby_replica_ms as f64 / 3_600_000.0
     }
-}
-
-pub(crate) fn is_late(latency: Option<Millis>, late_after: Millis) -> bool {
-    latency.is_none_or(|latency| latency > late_after)
 }
 
 /// Returns the integral of the number of replicas between two times.
@@ -82,7 +102,15 @@ mod tests {
             standby_replica_ms: 2 * 100,
             peak_replicas: 3,
         };
-        assert_eq!(ReplayMeasures::of(&outcome, Millis(90), Millis(1_000)), expected);
+        assert_eq!(ReplayMeasures::of(&outcome, Lateness::After(Millis(90)), |_| Millis(1), Millis(1_000)), expected);
         assert_eq!(replica_ms(&outcome.replicas, 350, 950), 3 * 50 + 2 * 50);
+    }
+
+    #[test]
+    fn a_request_may_wait_for_its_own_duration_or_half_a_second() {
+        let cases = [(1, 501, false), (1, 502, true), (60_000, 120_000, false), (60_000, 120_001, true)];
+        for (duration, latency, is_late) in cases {
+            assert_eq!(Lateness::Waited.is_late(Some(Millis(latency)), Millis(duration)), is_late, "{latency}");
+        }
     }
 }

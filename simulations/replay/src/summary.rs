@@ -37,7 +37,7 @@ impl ScalerComparison<'_> {
             app: &self.app.spec.name,
             start_time_ms: self.app.start_time,
             service_time_ms: self.app.service_time,
-            late_ms: self.late_after,
+            late_ms: self.late_after(),
             threads: self.app.threads,
             trace: TraceDocument {
                 format: &self.trace.format,
@@ -92,7 +92,7 @@ impl ScalerComparison<'_> {
     }
 
     pub fn notes(&self) -> Vec<String> {
-        let terms = format!("Late: failed, or slower than {}. Peak: the most replicas at once.", self.late_after);
+        let terms = format!("Late: failed, or slower than {}. Peak: the most replicas at once.", self.late_after());
         [Some(terms), self.standby_note(), Some(MODEL_NOTE.to_owned())].into_iter().flatten().collect()
     }
 
@@ -122,4 +122,16 @@ pub(crate) fn show_length(ms: u64) -> String {
     let text: String =
         parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}")).collect();
     if text.is_empty() { "0".to_owned() } else { text }
+}
+
+impl ScalerComparison<'_> {
+    /// Returns the time after which a request of the mean duration is late.
+    fn late_after(&self) -> Millis {
+        match self.late {
+            crate::measures::Lateness::After(time) => time,
+            crate::measures::Lateness::Waited => {
+                self.app.service_time + self.app.service_time.max(crate::measures::TOLERATED_WAIT)
+            }
+        }
+    }
 }

@@ -49,7 +49,7 @@ pub use report::{ChaosReport, SeedFailure, SeedReport};
 pub use restore::RestoreEvidence;
 pub(crate) use specs::{find_spec, run_spec};
 pub use standby::wake_time;
-pub use traffic::{ReplayOutcome, ReplayedApp, replay};
+pub use traffic::{ReplayOutcome, ReplayedApp, ReplayedLoad, replay};
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};

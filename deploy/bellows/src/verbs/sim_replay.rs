@@ -164,7 +164,8 @@ pub fn run(arguments: &ReplayArgs, globals: &Globals) -> Result<(), Failure> {
     }
     let trace = trace::read_file(&arguments.trace, &arguments.reading.options()).map_err(invalid_trace)?;
     let trace_name = trace::display_name(&arguments.trace);
-    let comparison = ScalerComparison::run(&app, &trace, late_after).map_err(not_replayable)?;
+    let comparison = ScalerComparison::run(&app, &trace, bellows_replay::measures::Lateness::After(late_after))
+        .map_err(not_replayable)?;
     if globals.json() {
         output::json(&comparison.document())?
     } else {

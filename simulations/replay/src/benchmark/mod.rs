@@ -15,6 +15,7 @@ pub use report::{LateAndCost, LoadResult, PolicyReport};
 
 use crate::comparison::{ComparisonError, ScalerComparison};
 use crate::draws::SeededDraws;
+use crate::measures::Lateness;
 use crate::trace::{self, LoadTrace, TraceError, TraceOptions, WindowStart};
 use loads::{GENERATED, GeneratedBursts, WORLD_CUP, WorldCupWindow};
 
@@ -56,8 +57,14 @@ impl GeneratedBursts {
         let rate = |ms: u64| if is_in_burst(ms) { self.burst_rate } else { self.base_rate };
         let length = Millis(self.seconds * 1_000);
         let arrivals = (0..length.0).filter(|ms| draws.fraction() < rate(*ms) / 1e3).collect();
-        let trace =
-            LoadTrace { arrivals, length, format: "generated".to_owned(), start_unix_ms: None, skipped_lines: 0 };
+        let trace = LoadTrace {
+            arrivals,
+            durations: None,
+            length,
+            format: "generated".to_owned(),
+            start_unix_ms: None,
+            skipped_lines: 0,
+        };
         NamedLoad { name: self.name, trace }
     }
 }
@@ -77,7 +84,7 @@ pub fn run(loads: &[NamedLoad], start_times: &[Millis]) -> Result<PolicyReport, 
 }
 
 fn replay(app: &ReplayedApp, load: &NamedLoad) -> Result<LoadResult, ComparisonError> {
-    let results = ScalerComparison::run(app, &load.trace, LATE_AFTER)?.results;
+    let results = ScalerComparison::run(app, &load.trace, Lateness::After(LATE_AFTER))?.results;
     let scores =
         results.map(|result| LateAndCost { late: result.measures.late, replica_ms: result.measures.replica_ms });
     Ok(LoadResult { load: load.name, start_time: app.start_time, requests: load.trace.arrivals.len(), scores })

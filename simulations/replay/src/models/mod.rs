@@ -8,7 +8,7 @@ mod hpa;
 mod knative;
 mod queue;
 
-use bellows_sim::chaos::ReplayOutcome;
+use bellows_sim::chaos::{ReplayOutcome, ReplayedLoad};
 use bellows_types::Millis;
 
 use concurrency_history::{ConcurrencyHistory, MeanLoad};
@@ -28,15 +28,15 @@ pub struct ModelledApp {
     pub timeout: Millis,
 }
 
-/// Applies HPA's rules. The arguments are those of [`bellows_sim::chaos::replay`].
-pub fn hpa(app: &ModelledApp, arrivals: &[u64], until: u64) -> ReplayOutcome {
+/// Applies HPA's rules.
+pub fn hpa(app: &ModelledApp, load: &ReplayedLoad) -> ReplayOutcome {
     let app = ModelledApp { min: app.min.max(1), ..*app };
-    queue::run(&app, hpa::HpaRule::default(), arrivals, until)
+    queue::run(&app, hpa::HpaRule::default(), load)
 }
 
-/// Applies Knative's rules. The arguments are those of [`bellows_sim::chaos::replay`].
-pub fn knative(app: &ModelledApp, arrivals: &[u64], until: u64) -> ReplayOutcome {
-    queue::run(app, knative::KnativeRule::default(), arrivals, until)
+/// Applies Knative's rules.
+pub fn knative(app: &ModelledApp, load: &ReplayedLoad) -> ReplayOutcome {
+    queue::run(app, knative::KnativeRule::default(), load)
 }
 
 trait ModelRule {

@@ -1,46 +1,46 @@
 //! One queue of requests before all replicas, in virtual time.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
 
-use bellows_sim::chaos::ReplayOutcome;
+use bellows_sim::chaos::{ReplayOutcome, ReplayedLoad};
 use bellows_types::Millis;
 
 use super::{ConcurrencyHistory, ModelRule, ModelledApp, RuleInput};
 
-/// All starts take equally long, and so do all requests, so each list of times stays ascending.
 struct ModelQueue<'a> {
     app: &'a ModelledApp,
-    arrivals: &'a [u64],
+    load: &'a ReplayedLoad,
     now: u64,
     /// The number of requests that have arrived. Those without a latency yet are waiting.
     arrived: usize,
     ready: u64,
-    /// When each starting replica is ready.
+    /// When each starting replica is ready. All starts take equally long, so the times are ascending.
     starting: VecDeque<u64>,
     /// When each request in progress ends.
-    in_progress: VecDeque<u64>,
+    in_progress: BinaryHeap<Reverse<u64>>,
     history: ConcurrencyHistory,
     outcome: ReplayOutcome,
 }
 
-pub(super) fn run<R: ModelRule>(app: &ModelledApp, mut rule: R, arrivals: &[u64], until: u64) -> ReplayOutcome {
+pub(super) fn run<R: ModelRule>(app: &ModelledApp, mut rule: R, load: &ReplayedLoad) -> ReplayOutcome {
     let mut queue = ModelQueue {
         app,
-        arrivals,
+        load,
         now: 0,
         arrived: 0,
         ready: app.min.into(),
         starting: VecDeque::new(),
-        in_progress: VecDeque::new(),
+        in_progress: BinaryHeap::new(),
         history: ConcurrencyHistory::starting_at(0),
         outcome: ReplayOutcome {
-            latencies: Vec::with_capacity(arrivals.len()),
+            latencies: Vec::with_capacity(load.arrivals.len()),
             replicas: vec![(0, app.min)],
             standby: Vec::new(),
         },
     };
     let mut next_decision = R::PERIOD_MS;
-    while queue.now < until || queue.has_requests_left() {
+    while queue.now < load.until || queue.has_requests_left() {
         queue.advance(queue.next_event().map_or(next_decision, |at| at.min(next_decision)));
         if queue.now == next_decision {
             next_decision += R::PERIOD_MS;
@@ -55,30 +55,31 @@ pub(super) fn run<R: ModelRule>(app: &ModelledApp, mut rule: R, arrivals: &[u64]
 
 impl ModelQueue<'_> {
     fn has_requests_left(&self) -> bool {
-        self.outcome.latencies.len() < self.arrivals.len() || !self.in_progress.is_empty()
+        self.outcome.latencies.len() < self.load.arrivals.len() || !self.in_progress.is_empty()
     }
 
     /// Returns the arrival times of the waiting requests.
     fn waiting(&self) -> &[u64] {
-        &self.arrivals[self.outcome.latencies.len()..self.arrived]
+        &self.load.arrivals[self.outcome.latencies.len()..self.arrived]
     }
 
     fn next_event(&self) -> Option<u64> {
         let timeout = self.waiting().first().map(|arrival| arrival + self.app.timeout.0);
-        let others = [self.arrivals.get(self.arrived), self.starting.front(), self.in_progress.front()];
+        let end = self.in_progress.peek().map(|Reverse(end)| end);
+        let others = [self.load.arrivals.get(self.arrived), self.starting.front(), end];
         others.into_iter().flatten().copied().chain(timeout).min()
     }
 
     fn advance(&mut self, now: u64) {
         self.now = now;
-        while self.in_progress.front().is_some_and(|end| *end <= now) {
-            self.in_progress.pop_front();
+        while self.in_progress.peek().is_some_and(|Reverse(end)| *end <= now) {
+            self.in_progress.pop();
         }
         while self.starting.front().is_some_and(|ready| *ready <= now) {
             self.starting.pop_front();
             self.ready += 1;
         }
-        while self.arrivals.get(self.arrived).is_some_and(|arrival| *arrival <= now) {
+        while self.load.arrivals.get(self.arrived).is_some_and(|arrival| *arrival <= now) {
             self.arrived += 1;
         }
     }
@@ -112,8 +113,9 @@ impl ModelQueue<'_> {
     fn serve(&mut self) {
         while let Some(arrival) = self.waiting().first().copied() {
             if (self.in_progress.len() as u64) < self.ready * u64::from(self.app.capacity) {
-                let end = self.now + self.app.service_time.0;
-                self.in_progress.push_back(end);
+                let duration = self.load.duration(self.outcome.latencies.len()).unwrap_or(self.app.service_time);
+                let end = self.now + duration.0;
+                self.in_progress.push(Reverse(end));
                 self.outcome.latencies.push(Some(Millis(end - arrival)));
             } else if arrival + self.app.timeout.0 <= self.now {
                 self.outcome.latencies.push(None);

@@ -5,7 +5,7 @@ mod plot;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::comparison::{ComparedScaler, ScalerComparison, ScalerResult};
-use crate::measures::{is_late, replica_ms};
+use crate::measures::replica_ms;
 use crate::summary::{HEADINGS, show_length};
 use plot::PlotAxis;
 
@@ -64,7 +64,7 @@ fn over_time(comparison: &ScalerComparison<'_>) -> Markup {
         .each_ref()
         .map(|result| (class(result), line(&|from, to| replica_ms(&result.outcome.replicas, from, to))));
     let late = comparison.results.each_ref().map(|result| {
-        let is_late = |request: &usize| is_late(result.outcome.latencies[*request], comparison.late_after);
+        let is_late = |request: &usize| comparison.is_late(result, *request);
         (class(result), line(&|from, to| 1_000 * arrived(from, to).filter(is_late).count() as u64))
     });
     let ticks = (0..=length).step_by(time_step(length, MAX_TIME_LABELS) as usize);

@@ -78,6 +78,7 @@ impl CountRows {
         let chosen: Vec<_> = intervals.iter().filter_map(|interval| interval.part(start, end, options.scale)).collect();
         check_requests(chosen.iter().map(|interval| interval.requests).sum::<f64>() as u64)?;
         Ok(LoadTrace {
+            durations: None,
             arrivals: draw_arrivals(&chosen, start, options.seed),
             length,
             format: format!("{format} {interval}"),

@@ -86,6 +86,8 @@ pub enum RowMeaning {
 pub struct LoadTrace {
     /// Ascending milliseconds since the start, all below `length`.
     pub arrivals: Vec<u64>,
+    /// How long a replica works on each request, at least 1 ms. Absent if the file has no durations.
+    pub durations: Option<Vec<Millis>>,
     pub length: Millis,
     /// How the file was read, for example `counts per 60 s`.
     pub format: String,

@@ -108,6 +108,7 @@ impl RequestTimes {
         let start_unix_ms = bounds.first.is_date.then_some(start);
         Ok(LoadTrace {
             arrivals,
+            durations: None,
             length: Millis(length),
             format: self.format.to_owned(),
             start_unix_ms,

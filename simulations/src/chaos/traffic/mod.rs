@@ -24,7 +24,7 @@ mod standby;
 pub(crate) use apps::{MAX_SERVERS, draw_capacities};
 pub(crate) use capacity::{POOL_SERVERS, QUOTA_TENANT, draw_pools, draw_small_cluster, has_quota, quota};
 pub(crate) use ingress::SimulatedIngress;
-pub use replay::{ReplayOutcome, ReplayedApp, replay};
+pub use replay::{ReplayOutcome, ReplayedApp, ReplayedLoad, replay};
 
 use std::collections::BTreeMap;
 

@@ -221,9 +221,11 @@ impl Simulation {
         let Some(open) = self.traffic.requests.get(&request) else { return };
         let running = open.reached.and_then(|(_, attempt)| self.traffic.programs.get(&attempt));
         let begins_at = running.map_or(self.now, |running| running.resumes_at.max(self.now));
-        let app = open.app;
-        let length = self.draw_length(self.traffic.apps[app].program);
-        self.traffic_at(begins_at + length, TrafficEvent::WorkDone { request });
+        let ends_at = match open.requester {
+            RequestSender::Replay(index) => self.begin_replayed_work(request, index, begins_at),
+            _ => begins_at + self.draw_length(self.traffic.apps[open.app].program),
+        };
+        self.traffic_at(ends_at, TrafficEvent::WorkDone { request });
     }
 
     pub(super) fn work_done(&mut self, request: RequestNumber) {

@@ -8,7 +8,7 @@ use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 use super::TrafficEvent;
 use super::apps::{ClientLoad, ProgramBehavior, SimulatedApp, WorkKind};
 use super::programs::RunningProgram;
-use super::requests::RequestSender;
+use super::requests::{RequestNumber, RequestSender};
 use crate::chaos::simulation::Simulation;
 use crate::chaos::{ChaosOptions, SimulatedWorkload};
 
@@ -23,9 +23,36 @@ const SETTLE_MS: u64 = 600_000;
 pub struct ReplayedApp {
     pub spec: AppSpec,
     pub start_time: Millis,
+    /// The duration of each request, unless the load has durations.
     pub service_time: Millis,
     /// Requests that one replica works on at once; further ones wait inside it.
     pub threads: u32,
+}
+
+/// The requests of a replay.
+#[derive(Clone, Debug, Default)]
+pub struct ReplayedLoad {
+    /// Ascending milliseconds.
+    pub arrivals: Vec<u64>,
+    /// How long a replica works on each request.
+    pub durations: Option<Vec<Millis>>,
+    /// The replay runs until this time, and until every request has ended.
+    pub until: u64,
+    /// Each response begins when the work on its request does.
+    pub is_streamed: bool,
+    /// All replicas share a database that works on one request at a time.
+    pub is_serial: bool,
+}
+
+impl ReplayedLoad {
+    pub fn new(arrivals: Vec<u64>, until: u64) -> Self {
+        Self { arrivals, until, ..Self::default() }
+    }
+
+    /// Returns the duration of the request with this index, if the load has durations.
+    pub fn duration(&self, index: usize) -> Option<Millis> {
+        self.durations.as_ref()?.get(index).copied()
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,19 +66,20 @@ pub struct ReplayOutcome {
 }
 
 pub(super) struct ReplayProgress {
-    arrivals: Vec<u64>,
-    until: u64,
+    load: ReplayedLoad,
     next: usize,
+    /// When the shared database has ended the work that it has got so far.
+    database_free_at: u64,
     /// The simulation's time at the trace's start.
     began_at: Option<u64>,
     outcome: ReplayOutcome,
 }
 
-/// Replays `arrivals`, which are ascending milliseconds. Runs until `until`, and until every request has ended.
+/// Replays a load.
 ///
 /// # Errors
 /// The controller has refused the app, or its first replicas did not become ready.
-pub fn replay(app: &ReplayedApp, arrivals: &[u64], until: u64) -> Result<ReplayOutcome, String> {
+pub fn replay(app: &ReplayedApp, load: &ReplayedLoad) -> Result<ReplayOutcome, String> {
     let options = ChaosOptions { workload: SimulatedWorkload::Traffic, standby: false, ..ChaosOptions::default() };
     let mut simulation = Simulation::with_servers(0, &options, &[CAPACITY]);
     let program = ProgramBehavior {
@@ -66,9 +94,9 @@ pub fn replay(app: &ReplayedApp, arrivals: &[u64], until: u64) -> Result<ReplayO
         stop_ms: 0,
     };
     simulation.traffic.apps = vec![SimulatedApp::new(runnable(&app.spec), program, ClientLoad::default())];
-    let outcome = ReplayOutcome { latencies: vec![None; arrivals.len()], ..ReplayOutcome::default() };
+    let outcome = ReplayOutcome { latencies: vec![None; load.arrivals.len()], ..ReplayOutcome::default() };
     simulation.traffic.replay =
-        Some(ReplayProgress { arrivals: arrivals.to_vec(), until, next: 0, began_at: None, outcome });
+        Some(ReplayProgress { load: load.clone(), next: 0, database_free_at: 0, began_at: None, outcome });
     simulation.schedule_first_events();
     simulation.run_events();
     match simulation.invariants.broken {
@@ -97,7 +125,7 @@ impl Simulation {
             return self.begin_replay_when_settled();
         };
         let Some(progress) = &mut self.traffic.replay else { return };
-        let next = match progress.arrivals.get(progress.next).map(|at| began_at + at) {
+        let next = match progress.load.arrivals.get(progress.next).map(|at| began_at + at) {
             Some(at) if at > self.now => at,
             Some(_) => {
                 let requester = RequestSender::Replay(progress.next);
@@ -106,7 +134,7 @@ impl Simulation {
                 self.now
             }
             None => {
-                self.done = self.now >= began_at + progress.until && self.traffic.requests.is_empty();
+                self.done = self.now >= began_at + progress.load.until && self.traffic.requests.is_empty();
                 self.now + 100
             }
         };
@@ -130,6 +158,19 @@ impl Simulation {
             self.invariants.violate(17, format!("the app did not become ready in the simulation: {why}"));
         }
         self.traffic_at(self.now + 100, TrafficEvent::ReplayedArrival);
+    }
+
+    /// Begins the work on a replayed request, and returns when it ends.
+    pub(super) fn begin_replayed_work(&mut self, number: RequestNumber, index: usize, begins_at: u64) -> u64 {
+        let usual = Millis(self.traffic.apps[0].program.work_ms);
+        let Some(ReplayProgress { load, database_free_at, .. }) = &mut self.traffic.replay else { return begins_at };
+        let begins_at = if load.is_serial { begins_at.max(*database_free_at) } else { begins_at };
+        let ends_at = begins_at + load.duration(index).unwrap_or(usual).0;
+        *database_free_at = ends_at;
+        if load.is_streamed {
+            self.begin_response(number);
+        }
+        ends_at
     }
 
     pub(super) fn note_replayed(&mut self, index: usize, arrived: u64, outcome: RequestOutcome) {
