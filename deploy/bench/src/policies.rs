@@ -16,8 +16,8 @@ const LONGEST_START_WITH_TARGET: Millis = Millis(5_000);
 
 /// Compare the autoscaler with models of HPA's and Knative's rules, on fixed loads
 ///
-/// Replays ten windows of the 1998 World Cup's requests and four generated loads in virtual time, with starts of 50 ms, 5 s and 30 s.
-/// Needs no root.
+/// Replays ten windows of the 1998 World Cup's requests and four generated loads in virtual time, with starts of 50 ms, 5 s and 30 s,
+/// and with requests of 500 ms, of 10 s and of mixed durations. Needs no root.
 #[derive(Args, Debug)]
 pub struct Arguments {
     /// The World Cup's requests per minute as CSV, from github.com/nimamahmoudi/worldcup98-dataset [default: only the generated loads]
@@ -30,8 +30,9 @@ pub fn run(arguments: &Arguments, globals: &Globals) -> Result<(), Failure> {
         Failure::usage(error.to_string())
             .hint("pass the World Cup's requests per minute; for a trace of your own, use `bellows sim replay`")
     })?;
-    let report = benchmark::run(&loads, &benchmark::START_TIMES).map_err(|error| Failure::from_error(&error))?;
-    let targets = report.by_start_time().flat_map(target_rows);
+    let report = benchmark::run(&loads, &benchmark::MIXES, &benchmark::START_TIMES)
+        .map_err(|error| Failure::from_error(&error))?;
+    let targets = report.groups().flat_map(target_rows);
     if globals.json() {
         let each_load = report.results.iter().flat_map(|result| comparison_rows(result, false));
         return rows::print(&each_load.chain(targets).collect::<Vec<_>>(), globals);
@@ -40,13 +41,30 @@ pub fn run(arguments: &Arguments, globals: &Globals) -> Result<(), Failure> {
     rows::print(&targets.collect::<Vec<_>>(), globals)
 }
 
-/// `results` have the same start time.
+/// Rows of the first mix have no prefix, as in earlier releases.
+fn group_name(result: &LoadResult) -> String {
+    let start = format!("start in {}", result.start_time);
+    if is_first_mix(result) { start } else { format!("{}, {start}", result.mix) }
+}
+
+fn is_first_mix(result: &LoadResult) -> bool {
+    result.mix == benchmark::MIXES[0].name
+}
+
+/// `results` have the same mix and start time.
 fn target_rows(results: &[LoadResult]) -> Vec<Row> {
     let sum = LoadResult::sum(results);
-    let lost = results.iter().filter(|result| result.is_lost()).count();
-    let name = format!("start in {}: a model wins on both measures", sum.start_time);
-    let mut rows = vec![Row::new(name, lost as f64, "loads").at_most(0.0)];
-    rows.extend(comparison_rows(&sum, sum.start_time <= LONGEST_START_WITH_TARGET));
+    let row = |what: &str, counts: &dyn Fn(&LoadResult) -> bool| {
+        let loads = results.iter().filter(|result| counts(result)).count();
+        Row::new(format!("{}: {what}", group_name(&sum)), loads as f64, "loads").at_most(0.0)
+    };
+    let mut rows = vec![
+        row("a model wins on both measures", &LoadResult::is_lost),
+        row("a model wins, held-out loads", &|result| result.is_lost() && result.is_held_out),
+        row("a model is over a fifth cheaper, tuned loads", &|result| result.is_too_costly() && !result.is_held_out),
+        row("a model is over a fifth cheaper, held-out loads", &|result| result.is_too_costly() && result.is_held_out),
+    ];
+    rows.extend(comparison_rows(&sum, is_first_mix(&sum) && sum.start_time <= LONGEST_START_WITH_TARGET));
     rows
 }
 
@@ -54,8 +72,7 @@ fn comparison_rows(result: &LoadResult, has_targets: bool) -> Vec<Row> {
     let bellows = result.bellows();
     let mut rows = Vec::new();
     for (scaler, model) in result.models() {
-        let name =
-            |what: &str| format!("start in {}, {}: {what} beside {}", result.start_time, result.load, scaler.label());
+        let name = |what: &str| format!("{}, {}: {what} beside {}", group_name(result), result.load, scaler.label());
         let late = Row::new(name("late"), bellows.late as f64, "requests");
         let cost = Row::new(name("replica-seconds"), bellows.replica_seconds(), "s");
         rows.extend(match has_targets {
@@ -82,10 +99,17 @@ mod tests {
     fn sums_have_targets_for_quick_starts_only() {
         let met = |start_ms| {
             let scores = [(10, 500), (30, 500), (9, 499)].map(|(late, replica_ms)| LateAndCost { late, replica_ms });
-            let result = LoadResult { load: "rise", start_time: Millis(start_ms), requests: 100, scores };
+            let result = LoadResult {
+                load: "rise",
+                is_held_out: true,
+                mix: "500ms",
+                start_time: Millis(start_ms),
+                requests: 100,
+                scores,
+            };
             target_rows(&[result]).iter().map(|row| row.met).collect::<Vec<_>>()
         };
-        assert_eq!(met(5_000), [false, true, true, false, false].map(Some));
-        assert_eq!(met(30_000), [Some(false), None, None, None, None]);
+        assert_eq!(met(5_000), [false, false, true, true, true, true, false, false].map(Some));
+        assert_eq!(met(30_000), [Some(false), Some(false), Some(true), Some(true), None, None, None, None]);
     }
 }

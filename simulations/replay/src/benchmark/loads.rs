@@ -56,3 +56,23 @@ pub const GENERATED: [GeneratedBursts; 4] = [
     GeneratedBursts { name: "single-spike", seconds: 700, period_seconds: 360, burst_seconds: 15, base_rate: 5.0, burst_rate: 150.0 },
     GeneratedBursts { name: "sparse", seconds: 1_200, period_seconds: 1_200, burst_seconds: 0, base_rate: 0.05, burst_rate: 0.05 },
 ];
+
+/// The autoscaler is tuned on the other half of the loads only. These are every second one of the lists above.
+pub const HELD_OUT: [&str; 7] = ["rise", "plateau", "quiet-night", "step", "uneven", "long-gaps", "sparse"];
+
+/// How long the requests of a load take.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct RequestMix {
+    pub name: &'static str,
+    /// The share of the load's requests that is replayed.
+    pub scale: f64,
+    /// Each duration in milliseconds, with its share of the requests.
+    pub durations: &'static [(u64, f64)],
+}
+
+pub const MIXES: [RequestMix; 3] = [
+    RequestMix { name: "500ms", scale: 1.0, durations: &[(500, 1.0)] },
+    RequestMix { name: "10s", scale: 0.1, durations: &[(10_000, 1.0)] },
+    // Pages, searches and exports. The mean is 525 ms.
+    RequestMix { name: "mixed", scale: 1.0, durations: &[(50, 0.9), (2_000, 0.09), (30_000, 0.01)] },
+];

@@ -1,4 +1,4 @@
-//! Compares Bellows with the models on a fixed list of loads, for a quick, a usual and a slow start.
+//! Compares Bellows with the models on a fixed list of loads, for three kinds of requests and three start times.
 
 mod loads;
 mod report;
@@ -11,23 +11,52 @@ use bellows_types::app::{
 };
 use bellows_types::{AppSpec, Bytes, CpuMilli, Millis, Resources};
 
+pub use loads::{MIXES, RequestMix};
 pub use report::{LateAndCost, LoadResult, PolicyReport};
 
 use crate::comparison::{ComparisonError, ScalerComparison};
 use crate::draws::SeededDraws;
 use crate::measures::Lateness;
 use crate::trace::{self, LoadTrace, TraceError, TraceOptions, WindowStart};
-use loads::{GENERATED, GeneratedBursts, WORLD_CUP, WorldCupWindow};
+use loads::{GENERATED, GeneratedBursts, HELD_OUT, WORLD_CUP, WorldCupWindow};
 
 pub const START_TIMES: [Millis; 3] = [Millis(50), Millis(5_000), Millis(30_000)];
 const SERVICE_TIME: Millis = Millis(500);
-const LATE_AFTER: Millis = Millis(2 * SERVICE_TIME.0);
 const THREADS: u32 = 4;
 const PORT: u16 = 8080;
 
 pub struct NamedLoad {
     pub name: &'static str,
     pub trace: LoadTrace,
+}
+
+impl NamedLoad {
+    /// Returns whether the autoscaler was not tuned on it.
+    pub fn is_held_out(&self) -> bool {
+        HELD_OUT.contains(&self.name)
+    }
+}
+
+impl RequestMix {
+    /// Returns its share of the trace's requests, each with a duration.
+    fn apply(&self, trace: &LoadTrace) -> LoadTrace {
+        let mut draws = SeededDraws::new(2);
+        let arrivals: Vec<u64> = trace.arrivals.iter().copied().filter(|_| draws.fraction() < self.scale).collect();
+        let durations = arrivals.iter().map(|_| self.duration(draws.fraction())).collect();
+        LoadTrace { arrivals, durations: Some(durations), ..trace.clone() }
+    }
+
+    fn duration(&self, mut fraction: f64) -> Millis {
+        let mut duration = SERVICE_TIME;
+        for (ms, share) in self.durations {
+            duration = Millis(*ms);
+            fraction -= share;
+            if fraction < 0.0 {
+                break;
+            }
+        }
+        duration
+    }
 }
 
 /// Returns the windows of the World Cup trace, if its file is given, and the generated bursts.
@@ -69,28 +98,38 @@ impl GeneratedBursts {
     }
 }
 
-/// Replays each load with each start time. The start times run in parallel.
-pub fn run(loads: &[NamedLoad], start_times: &[Millis]) -> Result<PolicyReport, ComparisonError> {
-    let results: Result<Vec<_>, _> = std::thread::scope(|scope| {
-        let spawn = |start_time: &Millis| {
-            let app = app(*start_time);
-            scope.spawn(move || loads.iter().map(|load| replay(&app, load)).collect::<Vec<_>>())
-        };
-        let threads: Vec<_> = start_times.iter().map(spawn).collect();
-        let joined = threads.into_iter().map(|thread| thread.join());
-        joined.flat_map(|results| results.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
-    });
-    Ok(PolicyReport { results: results? })
+/// Replays each load with each mix and each start time. The start times run in parallel.
+pub fn run(loads: &[NamedLoad], mixes: &[RequestMix], start_times: &[Millis]) -> Result<PolicyReport, ComparisonError> {
+    let mut results = Vec::new();
+    for mix in mixes {
+        std::thread::scope(|scope| {
+            let spawn = |start_time: &Millis| {
+                let app = app(*start_time);
+                scope.spawn(move || loads.iter().map(|load| replay(&app, load, mix)).collect::<Vec<_>>())
+            };
+            for thread in start_times.iter().map(spawn).collect::<Vec<_>>() {
+                results.extend(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+            }
+        });
+    }
+    Ok(PolicyReport { results: results.into_iter().collect::<Result<_, _>>()? })
 }
 
-fn replay(app: &ReplayedApp, load: &NamedLoad) -> Result<LoadResult, ComparisonError> {
-    let results = ScalerComparison::run(app, &load.trace, Lateness::After(LATE_AFTER))?.results;
-    let scores =
-        results.map(|result| LateAndCost { late: result.measures.late, replica_ms: result.measures.replica_ms });
-    Ok(LoadResult { load: load.name, start_time: app.start_time, requests: load.trace.arrivals.len(), scores })
+fn replay(app: &ReplayedApp, load: &NamedLoad, mix: &RequestMix) -> Result<LoadResult, ComparisonError> {
+    let trace = mix.apply(&load.trace);
+    let results = ScalerComparison::run(app, &trace, Lateness::Waited)?.results;
+    Ok(LoadResult {
+        load: load.name,
+        is_held_out: load.is_held_out(),
+        mix: mix.name,
+        start_time: app.start_time,
+        requests: trace.arrivals.len(),
+        scores: results
+            .map(|result| LateAndCost { late: result.measures.late, replica_ms: result.measures.replica_ms }),
+    })
 }
 
-/// Returns the app of the comparison. The highest load needs 35 of its 100 replicas.
+/// Returns the app of the comparison. The highest load needs 64 of its 100 replicas.
 pub fn app(start_time: Millis) -> ReplayedApp {
     let autoscaling = Autoscaling {
         metrics: Vec::new(),
