@@ -55,6 +55,7 @@ impl AppBalancer {
         let terms = ChoiceTerms {
             now,
             limit,
+            target: self.policy.target,
             slow_start: self.policy.slow_start,
             tried,
             paused: &self.paused(now),

@@ -132,6 +132,15 @@ fn surplus_replicas_get_requests_only_when_the_others_accept_none() {
 }
 
 #[test]
+fn without_a_limit_a_free_surplus_replica_comes_before_one_at_its_target() {
+    let policy = TrafficPolicy { limit: None, target: Some(2), ..policy(1) };
+    let mut app = app(policy.clone(), 2);
+    let surplus = RoutedReplica { replica: id(1), owner: Owner::Local, surplus: true, ..RoutedReplica::default() };
+    app.update(NOW, BackendUpdate { version: 2, policy, replicas: vec![surplus], ..BackendUpdate::default() });
+    assert_eq!([0, 1, 2, 3, 4, 5].map(|ms| forwarded_to(&mut app, ms)), [2, 2, 1, 1, 2, 1].map(Some));
+}
+
+#[test]
 fn freed_capacity_goes_to_the_request_held_longest() {
     let mut app = app(policy(1), 1);
     assert_eq!(forwarded_to(&mut app, 0), Some(1));
