@@ -188,10 +188,11 @@ impl ClusterView<'_> {
 }
 
 /// Returns how long a new revision may take for its first success: three times the usual duration, and at least
-/// `RECENT_PERIOD`.
+/// `RECENT_PERIOD`. A program that listens before it has loaded gets twice as long as its first answers have taken.
 fn answer_timeout(status: &AppStatus) -> Millis {
     let usual = status.outcomes.of_good_revision.counts().mean_time().unwrap_or_default();
-    RECENT_PERIOD.max(Millis(usual.0.saturating_mul(3)))
+    let first = status.requests.first_answer_time.slowest();
+    RECENT_PERIOD.max(Millis(usual.0.saturating_mul(3))).max(first + first)
 }
 
 /// Returns the chi-squared statistic of all failures of both revisions. Over many requests it finds rates that

@@ -31,8 +31,13 @@ impl ScalingState {
         let before = self.wanted;
         let required = reading.required_within(bounds);
         self.reading = reading;
+        self.has_auto_grace = bounds.auto_idle_grace;
         self.note_required(now, bounds, required);
-        if required > before {
+        if let Some(count) = self.growth.taken_back_to().filter(|_| self.growth.since == now) {
+            let count = count.saturating_add(bounds.spare).max(required);
+            self.lower_early(now, count, "growth_undone", "more replicas did not raise the throughput");
+        }
+        if required > self.wanted {
             self.scale_up(now, bounds, required);
         } else if self.history.is_full(now, self.idle_grace.max(limits.min_observation)) {
             self.scale_down(now, bounds);
@@ -48,11 +53,12 @@ impl ScalingState {
     fn note_required(&mut self, now: Timestamp, bounds: &Autoscaling, required: u32) {
         let DemandReading { unreadable, incomplete, overloaded, filled, ready, start_time, .. } = self.reading;
         if bounds.auto_idle_grace {
-            let steady = self.reading.required(bounds.spare).saturating_sub(self.reading.demand.replicas_for_backlog);
+            let for_backlog = self.reading.demand.replicas_for_backlog.min(self.reading.required(0).saturating_sub(1));
+            let steady = self.reading.required(bounds.spare) - for_backlog;
             let steady = steady.clamp(bounds.min, bounds.max);
             self.idle_grace = idle_grace::for_start(start_time);
-            self.gaps.note(now, steady - bounds.min, (self.idle_grace, idle_grace::longest_gap(start_time)));
-            if self.reading.demand.replicas_for_backlog >= steady.max(2) {
+            self.gaps.note(now, steady - bounds.min, (self.idle_grace, idle_grace::longest_gap(&self.reading)));
+            if self.reading.demand.is_sudden {
                 self.gaps.sudden_at = Some(now);
             }
             if let Some(mean) = self.burst_mean.add(now, steady) {
@@ -74,9 +80,18 @@ impl ScalingState {
 
     /// Returns the most replicas that were required during the last `length`, or that `idle_grace: auto` keeps for longer.
     pub fn largest_required(&self, now: Timestamp, length: Millis) -> u32 {
-        let for_next_burst = idle_grace::for_bursts(self.reading.start_time, &self.gaps)
-            .map_or(0, |length| self.bursts.largest(now, length));
-        self.history.largest(now, length).max(for_next_burst).max(self.inherited.map_or(0, |(count, _)| count))
+        let (for_all, for_steady) = self.kept_for(length);
+        let steady = for_steady.map_or(0, |length| self.bursts.largest(now, length));
+        self.history.largest(now, for_all).max(steady).max(self.inherited.map_or(0, |(count, _)| count))
+    }
+
+    /// Returns for how long the values of `history` and of `bursts` count, given an idle grace.
+    pub fn kept_for(&self, grace: Millis) -> (Millis, Option<Millis>) {
+        if !self.has_auto_grace {
+            return (grace, None);
+        }
+        let for_bursts = idle_grace::for_bursts(&self.reading, &self.gaps).unwrap_or_default();
+        (grace.min(idle_grace::for_backlog(self.reading.start_time)), Some(grace.max(for_bursts)))
     }
 
     /// A third of the idle grace shows that replicas are not needed, and leaves two thirds to let them become idle.
@@ -117,6 +132,10 @@ impl ScalingState {
 
     /// Lowers the count before the idle grace has ended. Returns whether it changed.
     pub fn yield_room(&mut self, now: Timestamp, count: u32, why: &str) -> bool {
+        self.lower_early(now, count, "room", why)
+    }
+
+    fn lower_early(&mut self, now: Timestamp, count: u32, code: &str, why: &str) -> bool {
         let before = self.wanted;
         if count >= before {
             return false;
@@ -126,7 +145,7 @@ impl ScalingState {
         self.bursts.limit_to(count);
         self.inherited = self.inherited.map(|(inherited, since)| (inherited.min(count), since));
         (self.wanted, self.decided_at) = (count, now);
-        self.reason = Reason::new("room", format!("{why}: {before} -> {count}"));
+        self.reason = Reason::new(code, format!("{why}: {before} -> {count}"));
         true
     }
 

@@ -2,22 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use super::concurrency::{ConcurrencyInput, ConcurrentRequests, LASTING, concurrent_requests};
 use super::decide::UnorderedStart;
-use super::{bounds, callers, hold, memory, metrics, policy, quota};
+use super::requests::RequestDemand;
+use super::{bounds, callers, hold, memory, metrics, policy, quota, requests};
 use crate::capacity::ranks::longest_start;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::AppId;
 use crate::model::App;
 use crate::model::command::{Change, Decision};
-use crate::routing::hold_time;
 use crate::state::app::AppStatus;
-use crate::state::load_history::LoadSample;
-use crate::state::requests::OpenRequests;
-use crate::state::scaling::{DemandReading, ScalingDemand};
+use crate::state::scaling::DemandReading;
 use bellows_types::app::{Autoscaling, Scale, ScalingPolicy};
-use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
 /// Evaluates the elastic apps whose demand changed.
@@ -53,9 +49,6 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(status) = ctx.state.apps.get_mut(&app) else {
         return;
     };
-    let in_flight = status.requests.in_flight(now, status.counts.in_flight);
-    let open = status.requests.sample(now, status.counts.measured > 0 && status.counts.just_started == 0);
-    let was_used = std::mem::take(&mut status.requests.was_used);
     let starting = status.counts.starting > 0;
     let Some(scaling) = &mut status.scaling else {
         return;
@@ -64,9 +57,10 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     let surplus = scaling.surplus;
     let active = scaling.bounds.policy.clone();
     let bounds = active.as_deref().unwrap_or(policy);
-    let demand = ScalingDemand { in_flight, was_used, ..ScalingDemand::default() };
+    let demand = requests::read(now, status, (declared, bounds), limits);
+    let oldest_held = demand.oldest_held;
     memory::note_idle_memory(ctx.state, declared, bounds);
-    let Some(reading) = read_demand(&ctx.view(), declared, bounds, demand, open) else {
+    let Some(reading) = read_demand(&ctx.view(), declared, bounds, demand) else {
         return;
     };
     let is_in_use = reading.required(0) > 0 || has_work_without_demand(&ctx.view(), declared);
@@ -91,7 +85,7 @@ fn evaluate(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
     metrics::report_changes(ctx, declared);
     quota::report(ctx, declared);
-    hold::update(ctx, declared, bounds, open.map_or(Millis(0), |open| open.oldest_held));
+    hold::update(ctx, declared, bounds, oldest_held);
 }
 
 /// Returns whether a replica holds its busy mark, or the first one is starting. Its client may give up and try again.
@@ -170,33 +164,15 @@ pub fn record_counts(ctx: &mut LeaderContext<'_>) {
     }
 }
 
-/// `demand` holds what reading it has changed the state for. `open` is `None` when an ingress does not measure times.
 fn read_demand(
     view: &ClusterView<'_>,
     declared: &App,
     bounds: &Autoscaling,
-    mut demand: ScalingDemand,
-    open: Option<OpenRequests>,
+    RequestDemand { demand, calculation, filled, .. }: RequestDemand,
 ) -> Option<DemandReading> {
     let status = view.state.apps.get(&declared.id)?;
     let wanted = status.scaling.as_ref()?.wanted;
-    let (counts, requests, resources) = (&status.counts, &status.requests, &declared.current.spec.resources);
-    demand.held = requests.held;
-    demand.per_second = requests.arrivals.per_second(view.now, view.limits.request_rate_window);
-    let is_quiet = demand.in_flight + demand.held == 0 && !demand.was_used;
-    let concurrent = open
-        .filter(|_| !is_quiet)
-        .and_then(|open| concurrency(view, (declared, bounds), status, open, demand.in_flight));
-    demand.concurrent = concurrent.as_ref().map_or(demand.in_flight + demand.held, |found| found.count);
-    let for_backlog = concurrent
-        .as_ref()
-        .zip(concurrency_target(bounds))
-        .map(|(found, target)| found.for_backlog / u64::from(target));
-    demand.replicas_for_backlog = u32::try_from(for_backlog.unwrap_or(0)).unwrap_or(u32::MAX);
-    let without_longer = concurrent.as_ref().and_then(|found| found.without_longer).zip(concurrency_target(bounds));
-    demand.replicas_without_longer =
-        without_longer.map(|(count, target)| u32::try_from(count.div_ceil(target.into())).unwrap_or(u32::MAX));
-    let calculation = concurrent.as_ref().map(|found| found.text.as_str());
+    let (counts, resources) = (&status.counts, &declared.current.spec.resources);
     let usage = |policy: &ScalingPolicy| match policy {
         ScalingPolicy::Cpu { target } => {
             policy::cpu_load(counts, resources.cpu, *target, wanted.saturating_sub(bounds.spare)).0
@@ -208,7 +184,7 @@ fn read_demand(
         policy::without_last_replica(
             policy,
             bounds,
-            policy::evaluate(policy, (&demand, calculation), usage(policy), resources),
+            policy::evaluate(policy, (&demand, calculation.as_deref()), usage(policy), resources),
         )
     };
     // A wake costs next to nothing, so `idle_grace: auto` need not keep replicas that all fit into the standby.
@@ -221,9 +197,9 @@ fn read_demand(
         unreadable: unreadable(view, declared, status, wanted),
         incomplete: !view.state.awaiting_counts.is_empty(),
         overloaded: status.requests.held > 0 || counts.overloaded > 0,
-        filled: filled_replicas(bounds, status),
+        filled,
         ready: counts.ready(),
-        start_time: if returns_from_standby { Millis(0) } else { time_to_first_answer(view.now, status) },
+        start_time: if returns_from_standby { Millis(0) } else { time_to_first_answer(status) },
         is_required_by_callers: status.callers.requires_replica
             && bounds.policies.iter().any(ScalingPolicy::counts_requests),
         overdue_starts: u32::try_from(super::overdue_starts::find(view, declared, status).len()).unwrap_or(u32::MAX),
@@ -234,51 +210,9 @@ fn read_demand(
     Some(reading)
 }
 
-fn concurrency_target(bounds: &Autoscaling) -> Option<u32> {
-    bounds.concurrency_target().map(|target| target.max(1))
-}
-
-fn concurrency(
-    view: &ClusterView<'_>,
-    (declared, bounds): (&App, &Autoscaling),
-    status: &AppStatus,
-    open: OpenRequests,
-    in_flight: u64,
-) -> Option<ConcurrentRequests> {
-    let requests = &status.requests;
-    let longest = view.limits.max_averaging;
-    let period = if bounds.auto_idle_grace { longest } else { Millis(bounds.idle_grace.0 / 3).min(longest) };
-    Some(concurrent_requests(&ConcurrencyInput {
-        history: &requests.history,
-        target: concurrency_target(bounds)?,
-        wanted: status.scaling.as_ref()?.wanted.saturating_sub(bounds.spare),
-        period,
-        in_flight: open.forwarded,
-        unheard: in_flight.saturating_sub(open.forwarded),
-        held: requests.held,
-        oldest_held: open.oldest_held,
-        hold_time: hold_time(declared.current.spec.traffic.hold, status, view.limits),
-        streaming: open.streaming,
-        service_us: requests.service_us(view.now),
-        is_stalled: requests.is_stalled(view.now),
-        is_answering: requests.is_answering(view.now, status.scaling.as_ref()?.decided_at),
-        ready: status.counts.ready(),
-        start_time: status.start_time.unwrap_or_default(),
-    }))
-}
-
 /// Adds the time that a program needs after it listens.
-pub fn time_to_first_answer(now: Timestamp, status: &AppStatus) -> Millis {
-    let requests = &status.requests;
-    let first_us = requests.first_answer_time.estimate_us().unwrap_or(0);
-    let loading_us = first_us.saturating_sub(requests.service_us(now).unwrap_or(0));
-    Millis(status.start_time.unwrap_or_default().0 + loading_us / 1_000)
-}
-
-fn filled_replicas(bounds: &Autoscaling, status: &AppStatus) -> u32 {
-    let lasting = status.requests.history.least(LASTING, LoadSample::open);
-    let filled = concurrency_target(bounds).map_or(0, |target| lasting.div_ceil(u64::from(target)));
-    u32::try_from(filled).unwrap_or(u32::MAX)
+pub fn time_to_first_answer(status: &AppStatus) -> Millis {
+    status.start_time.unwrap_or_default() + status.requests.loading_time()
 }
 
 /// Counts replicas and ingresses whose load is unknown at the moment.

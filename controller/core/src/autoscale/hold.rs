@@ -6,6 +6,7 @@ use bellows_types::capacity::LATE_AFTER;
 use bellows_types::report::StandbyState;
 use bellows_types::units::Millis;
 
+use super::concurrency::LASTING;
 use crate::context::{ClusterView, LeaderContext};
 use crate::input::Lifecycle;
 use crate::model::App;
@@ -60,6 +61,8 @@ fn has_reason(
         // A start that an earlier leader began is not measured, so the hold time would fall when it ends.
         return true;
     }
-    let could_grow = view.wanted(declared.id) < bounds.max && bounds.concurrency_target().is_some();
-    could_grow && status.requests.is_stalled(view.now)
+    // A queue has to show that it is slow before replicas start for it, so they are ready later than one start after it formed.
+    let could_grow = view.wanted(declared.id) < bounds.max && status.requests.silence(view.now) >= LASTING;
+    let is_growing = status.counts.starting > 0 && status.requests.history.working() > 0;
+    bounds.concurrency_target().is_some() && (could_grow || is_growing) && oldest_held >= LASTING
 }

@@ -28,7 +28,7 @@ pub fn evaluate(
         }
         ScalingPolicy::Concurrency { target } => {
             let ScalingDemand { in_flight, held, concurrent, .. } = *demand;
-            let required = by_target(concurrent, *target);
+            let required = replicas_for(concurrent, *target);
             let text = match calculation {
                 Some(how) => format!(
                     "concurrency: {concurrent} at once ({how}; now {in_flight} in flight + {held} queued) / {target} = {required}"
@@ -39,7 +39,7 @@ pub fn evaluate(
         }
         ScalingPolicy::RequestsPerSecond { target } => {
             let rate = demand.per_second;
-            let required = by_target(rate, *target);
+            let required = replicas_for(rate, *target);
             PolicyResult { required, text: format!("requests: {rate} per second / {target} = {required}") }
         }
     }
@@ -66,7 +66,7 @@ pub fn cpu_load(counts: &ReplicaCounts, declared: CpuMilli, target: Permille, wa
     if counts.just_started > 0 { load.min(warm.max(of_wanted)) } else { load }
 }
 
-fn by_target(demand: u64, target: u32) -> u32 {
+pub(super) fn replicas_for(demand: u64, target: u32) -> u32 {
     u32::try_from(demand.div_ceil(u64::from(target.max(1)))).unwrap_or(u32::MAX)
 }
 

@@ -233,6 +233,9 @@ fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lea
         Scale::Fixed { .. } => status.scaling = None,
         Scale::Auto(policy) => {
             let recorded = &declared.counted;
+            if status.scaling.is_none() {
+                status.requests.restart_history(now);
+            }
             let scaling = status.scaling.get_or_insert_with(|| ScalingState::new(now, declared.wanted, recorded));
             scaling.set_metrics(now, &policy.metrics);
             (scaling.bounds.policy, scaling.bounds.source) = Default::default();

@@ -116,8 +116,9 @@ pub fn hold_time(declared: HoldLimits, status: &AppStatus, limits: &Limits) -> M
     let holds_longer = declared.covers_start && status.requests.holds_longer;
     // A second answer of the same replica tells long requests from a slow start.
     let first_answer = Millis(status.requests.first_answer_time.estimate_us().unwrap_or(0) / 1_000);
-    let longer =
-        if holds_longer { limits.unmeasured_start_hold.max(twice_with_margin(first_answer)) } else { Millis(0) };
+    let for_two_starts = for_start + status.start_time.unwrap_or_default();
+    let longest = limits.unmeasured_start_hold.max(twice_with_margin(first_answer)).max(for_two_starts);
+    let longer = if holds_longer { longest } else { Millis(0) };
     declared.time.max(for_start).max(longer)
 }
 

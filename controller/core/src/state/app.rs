@@ -50,6 +50,8 @@ pub struct AppStatus {
     /// Of these, the ones that are outdated or retiring. They do not count for the spread of new replicas.
     pub leaving_per_node: BTreeMap<NodeId, u32>,
     pub counts: ReplicaCounts,
+    /// For each number of requests above zero, how many replicas have that many.
+    pub replicas_by_requests: BTreeMap<u64, u64>,
     pub retiring: BTreeSet<ReplicaId>,
     /// Oldest first.
     pub terminated: VecDeque<TerminatedReplica>,
@@ -157,9 +159,25 @@ impl AppStatus {
         replicas.saturating_sub(self.leaving_per_node.get(&node).copied().unwrap_or(0))
     }
 
+    /// Returns the requests in all replicas, counting at most `each` for one.
+    pub fn requests_up_to(&self, each: u64) -> u64 {
+        self.replicas_by_requests.iter().map(|(requests, replicas)| each.min(*requests) * replicas).sum()
+    }
+
+    fn move_between_request_counts(&mut self, before: u64, after: u64) {
+        if after > 0 {
+            *self.replicas_by_requests.entry(after).or_default() += 1;
+        }
+        match self.replicas_by_requests.get_mut(&before) {
+            Some(replicas) if *replicas > 1 => *replicas -= 1,
+            _ => drop(self.replicas_by_requests.remove(&before)),
+        }
+    }
+
     /// Replaces what one replica on `node` adds to the counts.
     pub fn update_counts(&mut self, node: NodeId, before: &ReplicaCounts, after: &ReplicaCounts) {
         self.counts.replace(before, after);
+        self.move_between_request_counts(before.in_flight, after.in_flight);
         match (before.leaving(), after.leaving()) {
             (0, 1) => *self.leaving_per_node.entry(node).or_default() += 1,
             (1, 0) => {

@@ -15,27 +15,45 @@ const MAX_SAMPLES: usize = 64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct LoadSample {
     pub arrivals: u64,
+    /// Requests that have ended in a replica, or whose clients have left.
+    pub ended: u64,
+    /// Responses that have begun, without server errors.
+    pub answers: u64,
     /// See `RequestTotals`.
     pub open_ms: u64,
-    pub streaming_ms: u64,
-    pub in_flight: u64,
-    pub held: u64,
+    /// The sum of `working` over time. [`LoadHistory::note`] sets it.
+    pub working_ms: u64,
+    pub open: u64,
+    /// Requests in replicas, without those that probably wait there.
+    pub working: u64,
 }
 
-impl LoadSample {
-    pub fn open(&self) -> u64 {
-        self.in_flight + self.held
-    }
-}
-
-/// What happened during a period that ends now.
+/// What happened during a period that ends now. Counts are in thousandths, because the period may begin between two samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeriodLoad {
     pub length: Millis,
-    /// In thousandths, because the period may begin between two samples.
     pub arrivals_milli: u64,
+    pub ended_milli: u64,
+    pub answers_milli: u64,
     pub open_ms: u64,
-    pub streaming_ms: u64,
+    pub working_ms: u64,
+}
+
+impl PeriodLoad {
+    /// Returns the mean number of requests that add up to this time.
+    pub fn mean_milli(&self, total_ms: u64) -> u64 {
+        total_ms.saturating_mul(1_000) / self.length.0.max(1)
+    }
+
+    pub fn per_second_milli(&self, count_milli: u64) -> u64 {
+        count_milli.saturating_mul(1_000) / self.length.0.max(1)
+    }
+
+    /// Returns how many requests the arrivals keep in progress, if each takes this long.
+    pub fn offered_milli(&self, duration_us: u64) -> u64 {
+        let work = u128::from(self.arrivals_milli) * u128::from(duration_us);
+        u64::try_from(work / u128::from(self.length.0.max(1) * 1_000)).unwrap_or(u64::MAX / 2)
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -49,7 +67,8 @@ impl LoadHistory {
     pub fn note(&mut self, now: Timestamp, mut sample: LoadSample) {
         // The times between two reports are estimates, which the next report may correct downwards.
         sample.open_ms = sample.open_ms.max(self.latest.1.open_ms);
-        sample.streaming_ms = sample.streaming_ms.max(self.latest.1.streaming_ms);
+        sample.ended = sample.ended.max(self.latest.1.ended);
+        sample.working_ms = self.latest.1.working_ms + self.latest.1.working * (now - self.latest.0).0;
         self.latest = (now, sample);
         let mut newest = self.samples.iter_mut().rev();
         match (newest.next(), newest.next()) {
@@ -99,14 +118,16 @@ impl LoadHistory {
         PeriodLoad {
             length,
             arrivals_milli: growth(|sample| sample.arrivals.saturating_mul(1_000)),
+            ended_milli: growth(|sample| sample.ended.saturating_mul(1_000)),
+            answers_milli: growth(|sample| sample.answers.saturating_mul(1_000)),
             open_ms: growth(|sample| sample.open_ms),
-            streaming_ms: growth(|sample| sample.streaming_ms),
+            working_ms: growth(|sample| sample.working_ms),
         }
     }
 
-    /// Returns whether clearly fewer requests are open than on average during the last `length`.
-    pub fn is_shrinking(&self, length: Millis) -> bool {
-        self.latest.1.open() * length.0 < self.during(length).open_ms / 100 * 99
+    /// Returns `LoadSample::working` of the latest sample.
+    pub fn working(&self) -> u64 {
+        self.latest.1.working
     }
 
     /// Returns the smallest value of all samples that cover the last `length`.
@@ -125,7 +146,7 @@ mod tests {
     fn an_hour_of_steady_load_is_kept_in_few_samples() {
         let mut history = LoadHistory::default();
         for ms in (0..=3_600_000).step_by(50) {
-            let sample = LoadSample { arrivals: ms / 10, open_ms: 3 * ms, in_flight: 3, ..LoadSample::default() };
+            let sample = LoadSample { arrivals: ms / 10, open_ms: 3 * ms, open: 3, ..LoadSample::default() };
             history.note(Timestamp(ms), sample);
         }
         assert_eq!(history.samples.len(), MAX_SAMPLES);
@@ -133,7 +154,7 @@ mod tests {
             let period = history.during(Millis(length));
             assert_eq!((period.arrivals_milli, period.open_ms), (100 * length, 3 * length), "{length} ms");
         }
-        assert_eq!(history.least(Millis(2_000), |sample| sample.in_flight), 3);
+        assert_eq!(history.least(Millis(2_000), |sample| sample.open), 3);
     }
 
     #[test]
@@ -141,8 +162,8 @@ mod tests {
         let mut history = LoadHistory::default();
         (0..=60_000).step_by(100).for_each(|ms| history.note(Timestamp(ms), LoadSample::default()));
         assert_eq!(history.samples.len(), 2);
-        history.note(Timestamp(60_030), LoadSample { arrivals: 40, in_flight: 40, ..LoadSample::default() });
+        history.note(Timestamp(60_030), LoadSample { arrivals: 40, open: 40, ..LoadSample::default() });
         assert_eq!(history.during(Millis(250)).arrivals_milli, 40_000);
-        assert_eq!(history.least(Millis(1_000), |sample| sample.in_flight), 0);
+        assert_eq!(history.least(Millis(1_000), |sample| sample.open), 0);
     }
 }

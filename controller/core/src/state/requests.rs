@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::Serialize;
 
 use super::load_history::{LoadHistory, LoadSample};
-use super::service_time::ServiceTime;
-use super::start_backlog::StartBacklog;
+use super::service_time::{ServiceTime, StreamTime};
 use crate::ids::NodeId;
-use bellows_types::request_totals::{AnswerTimes, MeteredRequests};
+use bellows_types::request_totals::MeteredRequests;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
@@ -27,11 +26,12 @@ pub struct RequestCounts {
     service_time: ServiceTime,
     /// See `RequestTotals::first_answers`.
     pub first_answer_time: ServiceTime,
-    start_backlog: Option<StartBacklog>,
-    /// Requests have been open ever since an ingress first reported. They may have been sent while their replicas started.
-    has_older_requests: bool,
-    /// The first and the last answer since the latest pause.
-    answering: Option<(Timestamp, Timestamp)>,
+    stream_time: StreamTime,
+    /// Requests that the ingresses have refused so far.
+    refused: u64,
+    pub last_answer: Timestamp,
+    /// Since when replicas that have not answered yet have had requests.
+    in_new_replicas_since: Option<Timestamp>,
     /// Since when replicas have had requests and have answered none.
     unanswered_since: Option<Timestamp>,
     /// The held requests wait for a stall to end, for an image, or for room that is being freed. It lasts until the queue is empty, because a shorter
@@ -104,9 +104,6 @@ impl Arrivals {
 /// Reports of different nodes about the same moment arrive within this time.
 const REPORT_SKEW: Millis = Millis(500);
 
-/// Queues are being worked off when fewer requests are open than on average during one of these times. The longer one outlasts chance.
-const DRAINING: [Millis; 2] = [Millis(1_000), Millis(3_000)];
-
 /// A shorter time without answers is no stall.
 const SHORTEST_STALL: Millis = Millis(2_000);
 
@@ -125,7 +122,7 @@ impl RequestCounts {
         let Some(ingress) = self.ingresses.get_mut(&node) else { return };
         let (now, metered, arrivals) = (report.at, report.metered, report.arrivals);
         self.held = self.held - u64::from(ingress.held) + u64::from(report.held);
-        self.has_older_requests |= !ingress.current && report.forwarded.is_some_and(|forwarded| forwarded > 0);
+        let refused = report.refused;
         let before = std::mem::replace(ingress, report);
         // The arrivals of a new session start at zero.
         let (arrived, since) =
@@ -133,38 +130,56 @@ impl RequestCounts {
         self.arrivals.note(since, now, arrived, rate_window);
         self.was_used |= arrived > 0;
         self.reported.arrivals = self.reported.arrivals.saturating_add(arrived);
+        self.refused += refused.saturating_sub(if before.current { before.refused } else { 0 });
 
-        let Some(totals) = metered.map(|metered| metered.totals) else { return };
+        let Some(MeteredRequests { totals, usual_answer_ms, .. }) = metered else { return };
+        let earlier = before.metered.filter(|_| before.current).map(|metered| metered.totals);
+        self.stream_time.note(totals, earlier.unwrap_or_default());
         // The first report of a session holds all answers since the agent started, also those of old stalls.
-        let Some(earlier) = before.metered.filter(|_| before.current).map(|metered| metered.totals) else {
-            if let Some(usual_ms) = metered.and_then(|metered| metered.usual_answer_ms) {
-                self.service_time.inherit(now, usual_ms);
-            }
-            return;
+        let Some(earlier) = earlier else {
+            self.service_time.inherit(usual_answer_ms.map(|ms| ms.saturating_mul(1_000)));
+            return self.first_answer_time.inherit(totals.first_answers.mean_us());
         };
         let reported = &mut self.reported;
         reported.open_ms = reported.open_ms.saturating_add(totals.open_ms.saturating_sub(earlier.open_ms));
-        let streamed = totals.streaming_ms.saturating_sub(earlier.streaming_ms);
-        reported.streaming_ms = reported.streaming_ms.saturating_add(streamed);
         let (answers, first_answers) =
             (totals.answers.since(earlier.answers), totals.first_answers.since(earlier.first_answers));
+        reported.answers = reported.answers.saturating_add(answers.count + first_answers.count);
+        self.service_time.note(now, answers);
         self.first_answer_time.note(now, first_answers);
         if answers.count + first_answers.count > 0 {
-            let since = self.answering.filter(|(_, last)| now - *last < SHORTEST_STALL).map_or(now, |(since, _)| since);
-            (self.answering, self.unanswered_since) = (Some((since, now)), None);
-        }
-        match &mut self.start_backlog {
-            Some(backlog) => backlog.note_answers(now, answers, first_answers),
-            // After a stall, replicas work off their queues for a while. More replicas would not shorten those.
-            None if self.service_time.is_outlier(answers)
-                && DRAINING.iter().any(|time| self.history.is_shrinking(*time)) => {}
-            None => self.service_time.note(now, answers),
+            self.last_answer = now;
+            self.unanswered_since = None;
         }
     }
 
     /// Returns the usual time until an answer in microseconds, if it is known.
-    pub fn service_us(&self, now: Timestamp) -> Option<u64> {
-        self.service_time.estimate_us().or_else(|| self.start_backlog?.confirmed_service_us(now))
+    pub fn service_us(&self) -> Option<u64> {
+        self.service_time.estimate_us()
+    }
+
+    /// Returns how long a request usually occupies a replica, in microseconds.
+    ///
+    /// A replica's first answers may include its start. They count only if there are no others, and `trusts_first_answers`.
+    pub fn duration_us(&self, trusts_first_answers: bool) -> Option<u64> {
+        let first_us = self.first_answer_time.estimate_us();
+        match self.service_us().or(first_us.filter(|_| trusts_first_answers)) {
+            Some(until_answer_us) => Some(until_answer_us.saturating_add(self.stream_time.mean_us())),
+            None => Some(self.stream_time.mean_us()).filter(|stream_us| first_us.is_some_and(|us| *stream_us > us)),
+        }
+    }
+
+    /// Returns how much longer than usual a replica's first answers take, because its program listens before it has loaded.
+    pub fn loading_time(&self) -> Millis {
+        let both = self.first_answer_time.estimate_us().zip(self.service_us());
+        Millis(both.map_or(0, |(first_us, usual_us)| first_us.saturating_sub(usual_us) / 1_000))
+    }
+
+    /// Forgets the load so far, but not how long requests take.
+    pub fn restart_history(&mut self, now: Timestamp) {
+        self.sample(now, 0);
+        self.history.restart();
+        self.was_used = false;
     }
 
     /// Returns the requests in replicas whose responses have not begun, as far as connected ingresses count them.
@@ -173,45 +188,26 @@ impl RequestCounts {
         self.ingresses.values().filter(|ingress| ingress.current).filter_map(count).map(u64::from).sum()
     }
 
-    /// Returns whether replicas have given no answer for unusually long. They wait for something, or requests have become much longer.
-    pub fn is_stalled(&self, now: Timestamp) -> bool {
-        self.unanswered_since.is_some_and(|since| self.is_unusually_long(now, since))
+    /// Returns for how long replicas have had requests and have answered none.
+    pub fn silence(&self, now: Timestamp) -> Millis {
+        self.unanswered_since.map_or(Millis(0), |since| now - since)
     }
 
     /// Returns whether a request that has been open since this time has stalled.
     pub fn is_unusually_long(&self, now: Timestamp, since: Timestamp) -> bool {
-        now - since >= SHORTEST_STALL.max(Millis(self.service_us(now).unwrap_or(0) / 1_000 * 2))
-    }
-
-    /// Returns whether replicas have answered after `since`, steadily or between two pauses. The end of a stall is neither.
-    pub fn is_answering(&self, now: Timestamp, since: Timestamp) -> bool {
-        self.answering.is_some_and(|(first, last)| match now - last < SHORTEST_STALL {
-            true => last - first.max(since) >= SHORTEST_STALL,
-            false => last > since,
-        })
-    }
-
-    fn follow_start_backlog(&mut self, now: Timestamp, open: OpenRequests, are_replicas_warm: bool) {
-        let count = open.forwarded + self.held;
-        self.has_older_requests &= count > 0;
-        if let Some(ended) = self.start_backlog.take_if(|backlog| backlog.has_ended(now, count, &self.history)) {
-            let service_us = ended.service_us().filter(|_| self.service_time.estimate_us().is_none());
-            let sample = service_us.map(|us| AnswerTimes { count: 1, total_ms: us.div_ceil(1_000) });
-            self.service_time.note(now, sample.unwrap_or_default());
-        } else if count > 0 && open.forwarded <= open.in_new_replicas {
-            self.start_backlog.get_or_insert(StartBacklog::new(are_replicas_warm && !self.has_older_requests));
-        }
+        now - since >= SHORTEST_STALL.max(Millis(self.service_us().unwrap_or(0) / 1_000 * 2))
     }
 
     /// Adds a sample to the history. Returns `None` if some ingress does not measure times, or none has subscribed.
-    pub fn sample(&mut self, now: Timestamp, are_replicas_warm: bool) -> Option<OpenRequests> {
+    ///
+    /// The replicas work on at most `at_once` of the requests that they have not answered.
+    pub fn sample(&mut self, now: Timestamp, at_once: u64) -> Option<OpenRequests> {
         let (mut sample, mut open) = (self.reported, OpenRequests::default());
         for ingress in self.ingresses.values() {
             let (metered, forwarded) = (ingress.metered?, u64::from(ingress.forwarded?));
             // An ingress reports only changes, so its requests have stayed open since its report.
             let age = now - ingress.at;
             sample.open_ms = sample.open_ms.saturating_add(age.0 * (forwarded + u64::from(ingress.held)));
-            sample.streaming_ms = sample.streaming_ms.saturating_add(age.0 * u64::from(metered.streaming));
             open.forwarded += forwarded;
             open.streaming += u64::from(metered.streaming);
             open.in_new_replicas += u64::from(metered.in_new_replicas);
@@ -219,9 +215,14 @@ impl RequestCounts {
                 open.oldest_held = open.oldest_held.max(Millis(ingress.oldest_held.0.saturating_add(age.0)));
             }
         }
-        self.history.note(now, LoadSample { in_flight: open.forwarded, held: self.held, ..sample });
-        self.follow_start_backlog(now, open, are_replicas_warm);
-        self.service_time.close_bucket(now);
+        self.in_new_replicas_since = (open.in_new_replicas > 0).then(|| self.in_new_replicas_since.unwrap_or(now));
+        let is_loading =
+            self.in_new_replicas_since.is_some_and(|since| now - since < self.loading_time() + self.loading_time());
+        let in_loaded = open.forwarded.saturating_sub(if is_loading { open.in_new_replicas } else { 0 });
+        sample.working = in_loaded.min(at_once.saturating_add(open.streaming));
+        sample.open = open.forwarded + self.held;
+        sample.ended = sample.arrivals.saturating_sub(self.refused + sample.open);
+        self.history.note(now, sample);
         self.unanswered_since = (open.forwarded > open.streaming).then(|| self.unanswered_since.unwrap_or(now));
         (!self.ingresses.is_empty()).then_some(open)
     }

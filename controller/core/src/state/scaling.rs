@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::burst_gaps::BurstGaps;
+use super::growth::GrowthCheck;
 use super::max_shortage::MaxShortage;
 use super::metrics::{MissingMetric, ObservedMetric};
 use super::required_history::{RequiredHistory, RequiredMean};
@@ -29,6 +30,7 @@ pub struct ScalingState {
     pub measured: RequiredHistory,
     /// The app's `idle_grace`, or what `auto` comes to.
     pub idle_grace: Millis,
+    pub has_auto_grace: bool,
     pub gaps: BurstGaps,
     /// With `idle_grace: auto`: what was required without backlogs. That many are kept for the next burst, which then has none.
     pub bursts: RequiredHistory,
@@ -36,6 +38,7 @@ pub struct ScalingState {
     /// Replicas of an earlier leader, and since when this one has them. With `idle_grace: auto` that leader's grace is not known.
     pub inherited: Option<(u32, Timestamp)>,
     pub reading: DemandReading,
+    pub growth: GrowthCheck,
     pub up: StepLimiter,
     pub down: StepLimiter,
     /// Replicas that were not required lately. They are stopped when the idle grace ends, unless demand returns.
@@ -98,10 +101,12 @@ pub struct ScalingDemand {
     pub per_second: u64,
     /// Requests to serve at once. See `autoscale::concurrency`.
     pub concurrent: u64,
-    /// Replicas for them that only work off held requests.
+    /// Replicas for them that the arrivals alone would not need: they work off queued or earlier requests.
     pub replicas_for_backlog: u32,
-    /// Requests stay open for longer than the service time explains. These replicas would be enough without them.
-    pub replicas_without_longer: Option<u32>,
+    /// How long a request usually occupies a replica. Zero while that is not measured.
+    pub duration: Millis,
+    /// The backlog needs more replicas than the arrivals do.
+    pub is_sudden: bool,
     /// A request has arrived since the previous reading.
     pub was_used: bool,
 }
@@ -135,11 +140,13 @@ impl ScalingState {
             history: RequiredHistory::default(),
             measured: RequiredHistory::default(),
             idle_grace: Millis(0),
+            has_auto_grace: false,
             gaps: BurstGaps::default(),
             bursts: RequiredHistory::default(),
             burst_mean: RequiredMean::default(),
             inherited: None,
             reading: DemandReading::default(),
+            growth: GrowthCheck::default(),
             up: StepLimiter::default(),
             down: StepLimiter::default(),
             surplus: 0,

@@ -1,9 +1,11 @@
 //! Limits of an app's own file and of its quota that keep it from handling its load.
 
 use super::View;
+use crate::autoscale::concurrency::decimal;
 use crate::autoscale::memory::{idle_memory_above, memory_target, target_bytes};
 use crate::autoscale::quota;
 use crate::ids::AppId;
+use crate::state::growth::GrowthPhase;
 use crate::state::schedule::BoundsSource;
 use bellows_types::app::Scale;
 use bellows_types::reason::{Reason, count};
@@ -17,7 +19,7 @@ const LONG_WAIT: Millis = Millis(60_000);
 impl View<'_> {
     /// Returns each limit that the app has reached, with what to raise.
     pub(super) fn reached_limits(&self, app: AppId) -> impl Iterator<Item = Reason> + use<> {
-        let replicas = self.at_quota(app).or_else(|| self.at_max(app));
+        let replicas = self.futile_growth(app).or_else(|| self.at_quota(app)).or_else(|| self.at_max(app));
         [replicas, self.waiting_run(app), self.unreachable_memory_target(app), self.throttling(app)]
             .into_iter()
             .flatten()
@@ -42,6 +44,20 @@ impl View<'_> {
             run.changed_at.utc()
         );
         Some(Reason::new("at_quota", text))
+    }
+
+    fn futile_growth(&self, app: AppId) -> Option<Reason> {
+        let GrowthPhase::Futile { before, after } = self.app_status(app)?.scaling.as_ref()?.growth.phase else {
+            return None;
+        };
+        let text = format!(
+            "{} replicas answered {} requests a second, and {} answered {}, so the limit is elsewhere; check what the app waits for, such as a database",
+            after.replicas,
+            decimal(after.per_second_milli),
+            before.replicas,
+            decimal(before.per_second_milli)
+        );
+        Some(Reason::new("limit_elsewhere", text))
     }
 
     fn at_max(&self, app: AppId) -> Option<Reason> {

@@ -25,6 +25,7 @@ impl View<'_> {
             facts.extend(self.request_facts(status));
         }
         facts.extend(scaling.reading.policies.iter().map(|policy| format!("demand: {}", policy.text)));
+        facts.extend(growth_fact(scaling));
         facts.extend(self.start_fact(id, status));
         facts.push(bounds_fact(scaling, bounds));
         facts.extend(overdue_fact(scaling));
@@ -88,9 +89,9 @@ impl View<'_> {
         if wanted <= bounds.min {
             return format!("{begin}; it cannot fall below policy.min ({})", bounds.min);
         }
-        let by_history = scaling.history.below_at(wanted, grace);
-        let by_bursts = idle_grace::for_bursts(scaling.reading.start_time, &scaling.gaps)
-            .and_then(|kept| scaling.bursts.below_at(wanted, kept));
+        let (for_all, for_steady) = scaling.kept_for(grace);
+        let by_history = scaling.history.below_at(wanted, for_all);
+        let by_bursts = for_steady.and_then(|kept| scaling.bursts.below_at(wanted, kept));
         let inherited =
             scaling.inherited.filter(|(count, _)| *count >= wanted).map(|(_, since)| since + idle_grace::LONGEST);
         let observed = scaling.history.full_at(grace.max(limits.min_observation));
@@ -105,11 +106,20 @@ impl View<'_> {
     }
 }
 
+/// Describes a test of the throughput that is under way. `View::futile_growth` describes a failed one.
+fn growth_fact(scaling: &ScalingState) -> Option<String> {
+    let most = scaling.growth.most().filter(|_| scaling.growth.taken_back_to().is_none())?;
+    Some(format!(
+        "growth: requests have become slower at the same rate of arrivals; at most {} until more raise the throughput",
+        count(most, "replica", "replicas")
+    ))
+}
+
 fn automatic_grace_fact(scaling: &ScalingState) -> String {
     let for_start =
         format!("idle_grace: auto is {} for a start time of {}", scaling.idle_grace, scaling.reading.start_time);
     let gaps = scaling.gaps.longest().map(|gap| format!(", which came up to {gap} apart,")).unwrap_or_default();
-    match idle_grace::for_bursts(scaling.reading.start_time, &scaling.gaps) {
+    match idle_grace::for_bursts(&scaling.reading, &scaling.gaps) {
         Some(kept) => format!("{for_start}; the replicas of bursts{gaps} are kept for {kept}"),
         None => for_start,
     }

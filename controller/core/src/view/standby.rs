@@ -74,7 +74,7 @@ impl<'a> View<'a> {
 
     /// Returns how long a new replica takes until its first answer, or until it is ready if that is all that was measured.
     pub(super) fn start_time(&self, status: &AppStatus) -> Option<Millis> {
-        status.start_time.map(|_| crate::autoscale::evaluate::time_to_first_answer(self.now(), status))
+        status.start_time.map(|_| crate::autoscale::evaluate::time_to_first_answer(status))
     }
 
     /// Returns whether starts in the background crash, or do not get ready.

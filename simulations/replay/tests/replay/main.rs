@@ -1,5 +1,6 @@
 //! Recorded load: reading it, and the decisions of Bellows and of the models.
 
+mod demand;
 mod models;
 mod scaling;
 mod traces;

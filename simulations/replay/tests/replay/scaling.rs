@@ -13,6 +13,7 @@ fn spare_is_added_once_while_the_service_time_is_unknown() {
     for spare in [0, 1, 3] {
         let mut app = benchmark::app(Millis(1_000));
         app.service_time = Millis(60_000);
+        app.spec.traffic.limit = None;
         let Scale::Auto(bounds) = &mut app.spec.scale else { panic!("the app has a policy") };
         bounds.spare = spare;
         let arrivals: Vec<u64> = (0..15_000).step_by(100).collect();

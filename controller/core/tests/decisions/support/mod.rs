@@ -18,7 +18,7 @@ use bellows_core::state::certificates::PublishedCertificates;
 use bellows_core::state::metrics::MetricAssignment;
 use bellows_core::task::{HttpChallenge, Task, TaskId};
 use bellows_core::{Config, Core, Rules};
-use bellows_types::request_totals::{AnswerTimes, MeteredRequests};
+use bellows_types::request_totals::{AnswerTimes, MeteredRequests, RequestTotals};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Resources};
 
@@ -315,6 +315,12 @@ impl TestCluster {
         let mut metered = MeteredRequests::default();
         metered.totals.answers = AnswerTimes { count: answered, total_ms: answered };
         self.change_traffic(node, app, |counts| (counts.forwarded, counts.metered) = (Some(requests), Some(metered)));
+    }
+
+    /// Sets the totals of a node's ingress.
+    pub fn set_totals(&mut self, node: NodeId, app: AppId, totals: RequestTotals) {
+        let metered = MeteredRequests { totals, ..MeteredRequests::default() };
+        self.change_traffic(node, app, |counts| (counts.forwarded, counts.metered) = (Some(0), Some(metered)));
     }
 
     /// The ingress refuses requests that waited too long.
