@@ -29,6 +29,8 @@ pub(super) struct AppRecord {
     arrivals: std::collections::VecDeque<u64>,
     /// Arrivals since the app last had no replica and no request.
     arrivals_since_zero: u64,
+    /// The most requests that were open at once in that time.
+    most_open: u64,
     /// Replicas that were not retired at the last observation.
     serving: usize,
     last_start: u64,
@@ -57,7 +59,13 @@ const REMEMBERED_ARRIVALS: usize = 32;
 
 impl Simulation {
     pub(super) fn note_arrival(&mut self, app: AppIndex) {
+        // No invariant is checked in a replay, whose queues can be long.
+        if self.traffic.is_replay() {
+            return;
+        }
+        let open = 1 + self.traffic.requests.values().filter(|request| request.app == app).count() as u64;
         let record = &mut self.traffic.apps[app].record;
+        record.most_open = record.most_open.max(open);
         record.arrivals_since_zero += 1;
         record.arrivals.push_back(self.now);
         if record.arrivals.len() > REMEMBERED_ARRIVALS {

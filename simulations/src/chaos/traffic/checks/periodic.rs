@@ -54,6 +54,7 @@ impl Simulation {
             let record = &mut self.traffic.apps[app].record;
             record.was_changed = false;
             record.arrivals_since_zero *= u64::from(!is_at_zero);
+            record.most_open *= u64::from(!is_at_zero);
         }
     }
 
@@ -73,11 +74,13 @@ impl Simulation {
         };
         let is_overloaded = is_overloaded && count > 0 && serving().all(|running| running.is_loaded);
         let since = is_overloaded.then(|| app.record.overloaded_since.unwrap_or(self.now));
-        // The leader has no service time until the first requests have ended.
+        // Without a limit, the leader has no service time until the first requests have ended.
         let longest_ms = if app.program.long_permille > 0 { LONG_REQUEST_MS } else { app.program.work_ms };
         // Nor while the requests that have piled up in a loading program are worked off.
         let loading_ms = if app.program.listens_first { app.program.start_ms } else { 0 };
-        let patience = GROWTH_MS + loading_ms + if app.program.work == WorkKind::Requests { 3 * longest_ms } else { 0 };
+        let needs_answers = app.program.work == WorkKind::Requests
+            && (app.spec.traffic.limit.is_none() || app.concurrency_target().is_none());
+        let patience = GROWTH_MS + loading_ms + if needs_answers { 3 * longest_ms } else { 0 };
         // A further replica cannot take requests that are queued inside another one.
         let idle_at = if serving().all(RunningProgram::is_busy) { app.record.had_idle_replica_at } else { self.now };
         let is_stuck = since.map(|since| since.max(app.record.last_start).max(idle_at)).is_some_and(|since| {

@@ -4,7 +4,7 @@ use bellows_agent_core::traffic::Unavailable;
 
 use crate::chaos::simulation::Simulation;
 use crate::chaos::traffic::AppIndex;
-use crate::chaos::traffic::apps::{LONG_REQUEST_MS, WorkKind};
+use crate::chaos::traffic::apps::WorkKind;
 use crate::chaos::traffic::programs::RunningProgram;
 
 impl Simulation {
@@ -24,8 +24,7 @@ impl Simulation {
     fn check_refused_at_limit(&mut self, index: AppIndex, arrived: u64, reason: &Unavailable) {
         let app = &self.traffic.apps[index];
         let Some(bounds) = app.bounds().filter(|bounds| bounds.up.is_none() && !app.record.was_changed) else { return };
-        // Longer requests outlast the hold time before the first one has ended.
-        let is_judged = app.program.work == WorkKind::Requests && app.program.work_ms <= LONG_REQUEST_MS;
+        let is_judged = app.program.work == WorkKind::Requests;
         let programs = || self.traffic.programs_of(index).map(|(_, running)| running);
         let has_waited_for_them = |one: &RunningProgram| one.started_at + one.program.start_ms <= arrived + 1_000;
         let could_grow =

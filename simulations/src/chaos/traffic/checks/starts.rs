@@ -79,36 +79,48 @@ impl Simulation {
         self.require_of_app(count <= most, 33, index, || format!("{count} replicas run, and {most} are plenty"));
     }
 
-    /// Returns a generous bound from the clients' rate and the real service time. Starts and stalls do not enter it.
+    /// Returns a generous bound from the clients' rate and the real service time, and from the most open requests.
     fn most_replicas_needed(&self, index: AppIndex) -> u64 {
         let app = &self.traffic.apps[index];
         let policy = app.bounds().and_then(|bounds| bounds.policies.first());
         let Some(ScalingPolicy::Concurrency { target }) = policy else { return u64::MAX };
+        let target = u64::from(*target);
+        let callers = || self.traffic.apps.iter().filter(|other| other.program.work == WorkKind::Calls(index));
+        let loads = || callers().map(|caller| caller.load).chain([app.load]);
+        // However long requests take, each needs one place. A queue is also expected to grow while replicas start.
+        let during_start: u64 = loads().map(|load| app.program.start_ms / load.gap_ms).sum();
+        let open = app.record.most_open;
+        let for_open_requests = FEW + 1 + (open + (3 * open).min(3 * during_start)).div_ceil(target);
+
+        let is_in_doubt = match app.program.work {
+            _ if app.program.listens_first && !app.record.has_answered => true,
+            WorkKind::Queries => self.traffic.database_stalled_until > 0,
+            _ => false,
+        };
         let work_ms = match app.program.work {
+            // Requests that queue at a limit get replicas, unless answers show that the queue clears sooner.
+            _ if app.spec.traffic.limit.is_some() && is_in_doubt => return for_open_requests,
             // Without an earlier answer, a stall looks like requests that take long.
             WorkKind::Queries if !app.record.has_answered && self.traffic.database_stalled_until > 0 => {
-                return u64::MAX;
+                return for_open_requests;
             }
             // So does a callee's start that outlasts the caller's warm-up.
             WorkKind::Calls(callee)
                 if !app.record.has_answered && self.traffic.apps[callee].program.start_ms >= WARM_UP_MS =>
             {
-                return u64::MAX;
+                return for_open_requests;
             }
             // Answers that stay slow are the service time.
-            WorkKind::Calls(callee) if self.traffic.apps[callee].record.was_slow => return u64::MAX,
+            WorkKind::Calls(callee) if self.traffic.apps[callee].record.was_slow => return for_open_requests,
             WorkKind::Calls(callee) => app.program.work_ms + 2 * self.traffic.apps[callee].program.work_ms,
-            // Requests wait behind the long ones.
-            _ if app.program.long_permille > 0 => LONG_REQUEST_MS,
-            _ => app.program.work_ms,
+            // Twice their share, because long requests also come close together.
+            _ => app.program.work_ms + 2 * app.program.long_permille * LONG_REQUEST_MS / 1_000,
         };
-        let callers = self.traffic.apps.iter().filter(|other| other.program.work == WorkKind::Calls(index));
-        let loads = callers.map(|caller| caller.load).chain([app.load]);
         // In thousandths of a request. Requests of a second or more count whole in a burst, and so may several bursts.
         let bursts = 1 + work_ms / 10_000;
         let of_bursts = |burst: u64| bursts * burst * (2 * work_ms).min(1_000);
-        let in_flight: u64 = loads.map(|load| work_ms * 1_000 / load.gap_ms + of_bursts(load.burst)).sum();
-        FEW + 1 + (5 * in_flight).div_ceil(1_000 * u64::from(*target))
+        let in_flight: u64 = loads().map(|load| work_ms * 1_000 / load.gap_ms + of_bursts(load.burst)).sum();
+        for_open_requests.min(FEW + 1 + (5 * in_flight).div_ceil(1_000 * target))
     }
 
     /// Comes `LAUNCH_MS` after the start, so that the servers show all replicas that the leader had placed by then.
