@@ -5,6 +5,7 @@ use bellows_types::Millis;
 use serde::Serialize;
 
 use crate::comparison::{MODEL_NOTE, ScalerComparison, ScalerResult};
+use crate::measures::{Lateness, TOLERATED_WAIT};
 
 /// A heading that starts with `>` belongs to a column of numbers.
 pub const HEADINGS: [&str; 9] =
@@ -16,8 +17,11 @@ pub struct ReplayDocument<'a> {
     start_time_ms: Millis,
     service_time_ms: Millis,
     late_ms: Millis,
+    late_rule: &'static str,
     threads: u32,
     trace: TraceDocument<'a>,
+    /// Absent if every request takes `service_time_ms`.
+    durations: Option<DurationsDocument<'a>>,
     results: &'a [ScalerResult],
     note: &'static str,
 }
@@ -31,6 +35,14 @@ struct TraceDocument<'a> {
     skipped_lines: u64,
 }
 
+#[derive(Serialize)]
+struct DurationsDocument<'a> {
+    source: &'a str,
+    missing: u64,
+    p50_ms: Millis,
+    max_ms: Millis,
+}
+
 impl ScalerComparison<'_> {
     pub fn document(&self) -> ReplayDocument<'_> {
         ReplayDocument {
@@ -38,6 +50,10 @@ impl ScalerComparison<'_> {
             start_time_ms: self.app.start_time,
             service_time_ms: self.app.service_time,
             late_ms: self.late_after(),
+            late_rule: match self.late {
+                Lateness::After(_) => "after",
+                Lateness::Waited => "waited",
+            },
             threads: self.app.threads,
             trace: TraceDocument {
                 format: &self.trace.format,
@@ -46,13 +62,35 @@ impl ScalerComparison<'_> {
                 start_unix_ms: self.trace.start_unix_ms,
                 skipped_lines: self.trace.skipped_lines,
             },
+            durations: self.durations(),
             results: &self.results,
             note: MODEL_NOTE,
         }
     }
 
+    /// Returns the time after which a request of the mean duration is late.
+    fn late_after(&self) -> Millis {
+        match self.late {
+            Lateness::After(time) => time,
+            Lateness::Waited => self.app.service_time + self.app.service_time.max(TOLERATED_WAIT),
+        }
+    }
+
+    fn durations(&self) -> Option<DurationsDocument<'_>> {
+        let source = self.trace.duration_source.as_ref()?;
+        let mut sorted = self.trace.durations.clone()?;
+        sorted.sort_unstable();
+        let max_ms = *sorted.last()?;
+        Some(DurationsDocument {
+            source: &source.fields,
+            missing: source.missing,
+            p50_ms: sorted[(sorted.len() - 1) / 2],
+            max_ms,
+        })
+    }
+
     /// Describes the trace and the app, so that a reader can see a misread file.
-    pub fn inputs(&self, trace_name: &str) -> [String; 2] {
+    pub fn inputs(&self, trace_name: &str) -> Vec<String> {
         let (app, trace) = (self.app, self.trace);
         let start = trace.start_unix_ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         let start = start.map(|time| time.strftime(" from %Y-%m-%d %H:%M:%S UTC").to_string()).unwrap_or_default();
@@ -65,13 +103,14 @@ impl ScalerComparison<'_> {
             requests => format!("{requests} requests"),
         };
         let length = show_length(trace.length.0);
-        [
-            format!("Trace {trace_name} ({}): {requests} in {length}{start}{skipped}", trace.format),
-            format!(
-                "App {}: starts in {}, answers in {}, {} at once in each replica",
-                app.spec.name, app.start_time, app.service_time, app.threads
-            ),
-        ]
+        let durations = self.durations().map(|durations| durations.describe());
+        let on_average = if durations.is_some() { " on average" } else { "" };
+        let trace = format!("Trace {trace_name} ({}): {requests} in {length}{start}{skipped}", trace.format);
+        let app = format!(
+            "App {}: starts in {}, answers in {}{on_average}, {} at once in each replica",
+            app.spec.name, app.start_time, app.service_time, app.threads
+        );
+        [Some(trace), durations, Some(app)].into_iter().flatten().collect()
     }
 
     /// Returns the cells below [`HEADINGS`].
@@ -92,7 +131,11 @@ impl ScalerComparison<'_> {
     }
 
     pub fn notes(&self) -> Vec<String> {
-        let terms = format!("Late: failed, or slower than {}. Peak: the most replicas at once.", self.late_after());
+        let late = match self.late {
+            Lateness::After(time) => format!("slower than {time}"),
+            Lateness::Waited => format!("waited for longer than both its own duration and {TOLERATED_WAIT}"),
+        };
+        let terms = format!("Late: failed, or {late}. Peak: the most replicas at once.");
         [Some(terms), self.standby_note(), Some(MODEL_NOTE.to_owned())].into_iter().flatten().collect()
     }
 
@@ -110,6 +153,16 @@ impl ScalerComparison<'_> {
     }
 }
 
+impl DurationsDocument<'_> {
+    fn describe(&self) -> String {
+        let missing = match self.missing {
+            0 => String::new(),
+            requests => format!("; requests without one, which take the mean: {requests}"),
+        };
+        format!("Durations from {}: median {}, longest {}{missing}", self.source, self.p50_ms, self.max_ms)
+    }
+}
+
 /// Formats a duration as the flags take it: `1h30m`, `2m5s`.
 pub(crate) fn show_length(ms: u64) -> String {
     let parts = [
@@ -122,16 +175,4 @@ pub(crate) fn show_length(ms: u64) -> String {
     let text: String =
         parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}")).collect();
     if text.is_empty() { "0".to_owned() } else { text }
-}
-
-impl ScalerComparison<'_> {
-    /// Returns the time after which a request of the mean duration is late.
-    fn late_after(&self) -> Millis {
-        match self.late {
-            crate::measures::Lateness::After(time) => time,
-            crate::measures::Lateness::Waited => {
-                self.app.service_time + self.app.service_time.max(crate::measures::TOLERATED_WAIT)
-            }
-        }
-    }
 }

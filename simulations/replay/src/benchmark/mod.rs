@@ -89,6 +89,7 @@ impl GeneratedBursts {
         let trace = LoadTrace {
             arrivals,
             durations: None,
+            duration_source: None,
             length,
             format: "generated".to_owned(),
             start_unix_ms: None,

@@ -1,9 +1,9 @@
-//! Decides which columns of a table hold the load, and what their values mean.
+//! Decides which columns of a table hold the load and the durations, and what their values mean.
 
 use bellows_types::Millis;
 
 use super::error::{TraceProblem, quote};
-use super::{RowMeaning, TraceOptions, number, query};
+use super::{DurationUnit, RowMeaning, TraceOptions, durations, number, query};
 
 /// Words in the names of columns that hold load.
 const LOAD_WORDS: [&str; 11] =
@@ -26,6 +26,14 @@ pub(super) struct TableSample {
     pub other_columns: Vec<usize>,
 }
 
+/// The column that says how long each request took.
+pub(super) struct DurationColumn {
+    pub index: usize,
+    /// Absent if the cells have their own units.
+    pub unit: Option<DurationUnit>,
+    pub description: String,
+}
+
 /// Returns whether the name has one of the words, in any case.
 pub(super) fn has_word(name: &str, words: &[&str]) -> bool {
     name.split(|c: char| !c.is_alphanumeric()).any(|part| words.iter().any(|word| word.eq_ignore_ascii_case(part)))
@@ -36,7 +44,7 @@ pub(super) fn names_load(name: &str) -> bool {
 }
 
 impl TableSample {
-    fn name(&self, column: usize) -> &str {
+    pub(super) fn name(&self, column: usize) -> &str {
         self.header.get(column).map_or("", String::as_str)
     }
 
@@ -59,13 +67,14 @@ impl TableSample {
 
     /// Returns the columns whose values are added. None means that each row is one request.
     pub(super) fn value_columns(&self, options: &TraceOptions) -> Result<Vec<usize>, TraceProblem> {
-        if options.values == Some(RowMeaning::Requests) {
+        if options.values == Some(RowMeaning::Requests) || options.duration_column.is_some() {
             return Ok(Vec::new());
         }
         if !options.columns.is_empty() {
-            return options.columns.iter().map(|wanted| self.find(wanted)).collect();
+            return options.columns.iter().map(|wanted| self.find(wanted, "--column")).collect();
         }
-        let describes_request = |column: usize| has_word(self.name(column), &REQUEST_WORDS);
+        let describes_request =
+            |column: usize| has_word(self.name(column), &REQUEST_WORDS) || durations::names_duration(self.name(column));
         let is_unused = |column: usize| self.name(column).is_empty() && self.cells(column).next().is_none();
         let mut candidates = self.other_columns.clone();
         candidates.retain(|column| names_load(self.name(*column)) || !(self.is_text(*column) || is_unused(*column)));
@@ -85,18 +94,42 @@ impl TableSample {
             1 if !has_unexplained_number => Ok(candidates),
             _ => Err(TraceProblem::new(
                 format!("it is unclear which column counts the requests: {}", self.list(&candidates)),
-                "choose one with --column, or repeat --column to add several; if each row is one request, pass --values requests",
+                "choose one with --column, or repeat --column to add several; \
+                 if each row is one request, pass --values requests, or --duration-column with the column of its duration",
             )),
         }
     }
 
-    fn find(&self, wanted: &str) -> Result<usize, TraceProblem> {
+    /// Returns the column of durations in a table with a row for each request.
+    pub(super) fn duration_column(&self, options: &TraceOptions) -> Result<Option<DurationColumn>, TraceProblem> {
+        let names: Vec<&str> = self.other_columns.iter().map(|column| self.name(*column)).collect();
+        let index = match &options.duration_column {
+            Some(wanted) => Some(self.find(wanted, "--duration-column")?),
+            None => durations::choose(&names)?.map(|position| self.other_columns[position]),
+        };
+        let Some(index) = index else { return Ok(None) };
+        let name = match self.name(index) {
+            "" => format!("column {}", index + 1),
+            name => name.to_owned(),
+        };
+        let unit = options.duration_unit.or_else(|| DurationUnit::in_name(&name));
+        durations::check_unit(&name, unit, self.cells(index))?;
+        Ok(Some(DurationColumn { index, unit, description: durations::describe(&name, unit) }))
+    }
+
+    /// Finds a column by its name or its number.
+    pub(super) fn position(&self, wanted: &str) -> Option<usize> {
         let columns = || self.other_columns.iter().copied();
         let by_name = columns().find(|column| self.name(*column).eq_ignore_ascii_case(wanted));
-        by_name.or_else(|| columns().find(|column| wanted.parse() == Ok(column + 1))).ok_or_else(|| {
-            let advice = match self.other_columns.is_empty() {
-                true => "leave out --column: the file has only times".to_owned(),
-                false => format!("pass --column with one of these: {}", self.list(&self.other_columns)),
+        by_name.or_else(|| columns().find(|column| wanted.parse() == Ok(column + 1)))
+    }
+
+    fn find(&self, wanted: &str, flag: &str) -> Result<usize, TraceProblem> {
+        self.position(wanted).ok_or_else(|| {
+            let advice = if self.other_columns.is_empty() {
+                format!("leave out {flag}: the file has only times")
+            } else {
+                format!("pass {flag} with one of these: {}", self.list(&self.other_columns))
             };
             TraceProblem::new(format!("has no column {}", quote(wanted)), advice)
         })

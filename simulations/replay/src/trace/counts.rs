@@ -10,7 +10,8 @@ use super::{
 };
 use crate::draws::SeededDraws;
 
-const EACH_ROW_A_REQUEST: &str = "if each row is one request, pass --values requests";
+const EACH_ROW_A_REQUEST: &str =
+    "if each row is one request, pass --values requests, or --duration-column with the column of its duration";
 
 #[derive(Clone)]
 pub(super) struct CountRows {
@@ -78,8 +79,9 @@ impl CountRows {
         let chosen: Vec<_> = intervals.iter().filter_map(|interval| interval.part(start, end, options.scale)).collect();
         check_requests(chosen.iter().map(|interval| interval.requests).sum::<f64>() as u64)?;
         Ok(LoadTrace {
-            durations: None,
             arrivals: draw_arrivals(&chosen, start, options.seed),
+            durations: None,
+            duration_source: None,
             length,
             format: format!("{format} {interval}"),
             start_unix_ms: first.is_date.then_some(start),

@@ -4,11 +4,12 @@ use std::borrow::Cow;
 
 use bellows_types::Millis;
 
-use super::columns::{TableSample, has_word, names_load};
+use super::access_log::{LogLayout, unknown_json};
+use super::columns::{DurationColumn, TableSample, has_word, names_load};
 use super::error::{TraceProblem, quote};
 use super::lines::TraceLine;
 use super::time::{self, TraceTime};
-use super::{RowMeaning, TraceOptions, number};
+use super::{RowMeaning, TraceOptions, durations, number};
 
 const TIME_WORDS: [&str; 8] = ["time", "timestamp", "ts", "date", "datetime", "period", "minute", "second"];
 
@@ -17,10 +18,20 @@ pub(super) struct TraceRow {
     pub time: TraceTime,
     /// Absent if the row is one request, or if its cells are empty.
     pub value: Option<f64>,
+    pub timing: RequestTiming,
+}
+
+/// What a line says about one request, beside its time.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RequestTiming {
+    /// How long the backend worked on the request.
+    pub duration: Option<Millis>,
+    /// Present if the line's time is the end of the request. Includes the time in queues.
+    pub since_arrival: Option<Millis>,
 }
 
 pub(super) enum TraceLayout {
-    AccessLog,
+    AccessLog(Box<LogLayout>),
     Table(Box<TableLayout>),
 }
 
@@ -31,6 +42,7 @@ pub(super) struct TableLayout {
     width: usize,
     time: TimeSource,
     value_columns: Vec<usize>,
+    duration_column: Option<DurationColumn>,
     decimal_mark: Option<char>,
     meaning: RowMeaning,
     has_series_labels: bool,
@@ -50,13 +62,11 @@ impl TraceLayout {
         let Some(first) = sample.first() else {
             return Err(TraceProblem::new("is empty", "pass timestamps, counts per interval as CSV, or an access log"));
         };
-        if 2 * sample.iter().filter(|line| time::in_brackets(&line.text).is_ok()).count() >= sample.len() {
-            return Ok((Self::AccessLog, 0));
+        if let Some(log) = LogLayout::detect(sample, options)? {
+            return Ok((Self::AccessLog(Box::new(log)), 0));
         }
         if first.text.trim_start().starts_with(['{', '[']) && !first.text.contains(['\t', ';']) {
-            let advice =
-                "convert it with jq: `jq -r .time` for a log, `jq -r '.data.result[0].values[] | @csv'` for Prometheus";
-            return Err(TraceProblem::new("is JSON, not a table or an access log", advice).at_line(first.number));
+            return Err(unknown_json(first));
         }
         let (table, first_row) = TableLayout::detect(sample, options)?;
         Ok((Self::Table(Box::new(table)), first_row))
@@ -64,7 +74,7 @@ impl TraceLayout {
 
     pub(super) fn meaning(&self) -> RowMeaning {
         match self {
-            Self::AccessLog => RowMeaning::Requests,
+            Self::AccessLog(_) => RowMeaning::Requests,
             Self::Table(table) => table.meaning,
         }
     }
@@ -72,8 +82,16 @@ impl TraceLayout {
     /// Names the format of a file with a line for each request.
     pub(super) fn request_format(&self) -> &'static str {
         match self {
-            Self::AccessLog => "access log",
+            Self::AccessLog(log) => log.name(),
             Self::Table(_) => "one request per line",
+        }
+    }
+
+    /// Names the column or the fields with the durations, if any are read.
+    pub(super) fn duration_fields(&self) -> Option<String> {
+        match self {
+            Self::AccessLog(log) => log.duration_fields.clone(),
+            Self::Table(table) => table.duration_column.as_ref().map(|column| column.description.clone()),
         }
     }
 
@@ -82,12 +100,10 @@ impl TraceLayout {
         matches!(self, Self::Table(table) if table.has_series_labels)
     }
 
-    /// Returns `None` for a repeated header and for a row of totals.
+    /// Returns `None` for a repeated header, a row of totals, and a line of a log that is no request.
     pub(super) fn parse(&mut self, line: &TraceLine) -> Result<Option<TraceRow>, TraceProblem> {
         match self {
-            Self::AccessLog => {
-                Ok(Some(TraceRow { line: line.number, time: time::in_brackets(&line.text)?, value: None }))
-            }
+            Self::AccessLog(log) => log.parse(line),
             Self::Table(table) => table.parse(line),
         }
     }
@@ -117,7 +133,11 @@ impl TableLayout {
         if let (TimeSource::Columns { first, .. }, [_, ..]) = (time, &value_columns[..]) {
             check_serial_dates(&table, first)?;
         }
-        let marks = value_columns.iter().flat_map(|column| table.cells(*column)).filter_map(number::decimal_mark);
+        let reads_durations = value_columns.is_empty() && !options.ignore_durations;
+        let duration_column = if reads_durations { table.duration_column(options)? } else { None };
+        let numeric = value_columns.iter().copied().chain(duration_column.as_ref().map(|column| column.index));
+        let numbers = numeric.flat_map(|column| table.cells(column)).map(|cell| durations::split_unit(cell).0);
+        let marks = numbers.filter_map(number::decimal_mark);
         let decimal_mark = most_common(marks).or((splitter.delimiter == b',').then_some('.'));
         let meaning = match (options.values, value_columns.first()) {
             (_, None) => RowMeaning::Requests,
@@ -126,7 +146,18 @@ impl TableLayout {
         };
         let has_series_labels = table.has_labels();
         let header = table.header;
-        Ok((Self { splitter, header, width, time, value_columns, decimal_mark, meaning, has_series_labels }, first_row))
+        let layout = Self {
+            splitter,
+            header,
+            width,
+            time,
+            value_columns,
+            duration_column,
+            decimal_mark,
+            meaning,
+            has_series_labels,
+        };
+        Ok((layout, first_row))
     }
 
     fn parse(&mut self, line: &TraceLine) -> Result<Option<TraceRow>, TraceProblem> {
@@ -136,26 +167,33 @@ impl TableLayout {
         }
         let time = self.time.next(&cells)?;
         let has_extra_cell = cells.iter().skip(self.width.max(self.header.len())).any(|cell| !cell.is_empty());
-        let lacks_value = self.value_columns.iter().any(|column| *column >= cells.len());
-        if lacks_value || has_extra_cell && !self.value_columns.is_empty() {
+        let duration_index = self.duration_column.as_ref().map(|column| column.index);
+        let last_number = self.value_columns.iter().copied().chain(duration_index).max();
+        if last_number.is_some_and(|column| column >= cells.len() || has_extra_cell) {
             let reason = format!("{} does not have {} columns like the other rows", quote(&line.text), self.width);
             return Err(TraceProblem::new(reason, "correct the line"));
         }
         let present = self.value_columns.iter().map(|column| &cells[*column]).filter(|cell| !number::is_missing(cell));
         let values = present.map(|cell| number::parse(cell, self.decimal_mark)).collect::<Result<Vec<_>, _>>()?;
-        Ok(Some(TraceRow { line: line.number, time, value: values.into_iter().reduce(|sum, value| sum + value) }))
+        let value = values.into_iter().reduce(|sum, value| sum + value);
+        let timing = RequestTiming { duration: self.duration(&cells)?, since_arrival: None };
+        Ok(Some(TraceRow { line: line.number, time, value, timing }))
+    }
+
+    fn duration(&self, cells: &[String]) -> Result<Option<Millis>, TraceProblem> {
+        let Some(column) = &self.duration_column else { return Ok(None) };
+        durations::parse(&cells[column.index], column.unit, self.decimal_mark)?.map(durations::checked).transpose()
     }
 }
 
 impl TimeSource {
     fn detect(table: &TableSample, width: usize, options: &TraceOptions) -> Result<Self, TraceProblem> {
-        let name = |column: usize| table.header.get(column).map_or("", String::as_str);
-        let has_dates = |column: &usize| {
-            table.cells(*column).any(|cell| time::parse(cell, 1).is_ok_and(|time| time.is_date))
-                && !names_load(name(*column))
-        };
-        let dates = (0..width).find(has_dates);
-        let clock = table.rows[0].iter().find(|cell| time::is_time_of_day(cell));
+        let name = |column: usize| table.name(column);
+        let chosen = options.duration_column.as_ref().and_then(|wanted| table.position(wanted));
+        let is_duration = |column: usize| chosen == Some(column) || durations::names_duration(name(column));
+        let dates = Self::column_of_dates(table, &is_duration);
+        let mut others = table.rows[0].iter().enumerate().filter(|(column, _)| !is_duration(*column));
+        let clock = others.find_map(|(_, cell)| time::is_time_of_day(cell).then_some(cell));
         if let Some(clock) = clock.filter(|_| dates.is_none()) {
             let reason = format!("has times of day without a date, such as {}", quote(clock));
             return Err(TraceProblem::new(reason, "keep the date, as in 2026-03-31 14:05 or 31/Mar/2026:14:05"));
@@ -172,8 +210,8 @@ impl TimeSource {
                 ));
             }
         }
-        let named = (0..width).find(|column| has_word(name(*column), &TIME_WORDS) && !names_load(name(*column)));
-        let first = dates.or(named).unwrap_or(0);
+        let named = Self::column_named_time(table, &is_duration);
+        let first = dates.or(named).filter(|column| chosen != Some(*column)).unwrap_or(usize::from(chosen == Some(0)));
         let units: [(&[&str], u32); 3] = [
             (&["ms", "millis", "milliseconds"], 1),
             (&["min", "minute", "minutes"], 60_000),
@@ -186,9 +224,27 @@ impl TimeSource {
                 .filter(|cells| cells.iter().all(|cell| !cell.is_empty()))
                 .any(|cells| time::parse(&cells.join(" "), 1).is_ok())
         };
-        // Four cells are a day, a time of day, AM or PM, and a zone.
-        let cells = (2..=4).take_while(joins).last().unwrap_or(1);
+        // Four cells are a day, a time of day, AM or PM, and a zone. A duration of -1 looks like a zone.
+        let cells = (2..=4).take_while(|cells| !is_duration(first + cells - 1) && joins(cells)).last().unwrap_or(1);
         Ok(Self::Columns { first, cells, unit_ms })
+    }
+
+    /// Prefers other columns to a duration, which looks like Unix time if it is in nanoseconds.
+    fn column_of_dates(table: &TableSample, is_duration: &dyn Fn(usize) -> bool) -> Option<usize> {
+        let has_dates = |column: &usize| {
+            table.cells(*column).any(|cell| time::parse(cell, 1).is_ok_and(|time| time.is_date))
+                && !names_load(table.name(*column))
+        };
+        let dates = table.other_columns.iter().copied().filter(has_dates).min_by_key(|column| is_duration(*column))?;
+        (!is_duration(dates) || Self::column_named_time(table, is_duration).is_none_or(is_duration)).then_some(dates)
+    }
+
+    /// Takes a name such as `elapsed_time` for the time only if the first column cannot be the time.
+    fn column_named_time(table: &TableSample, is_duration: &dyn Fn(usize) -> bool) -> Option<usize> {
+        let is_named = |column: &usize| has_word(table.name(*column), &TIME_WORDS) && !names_load(table.name(*column));
+        let named = table.other_columns.iter().copied().filter(is_named).min_by_key(|column| is_duration(*column))?;
+        let starts_with_time = !names_load(table.name(0)) && time::parse(&table.rows[0][0], 1).is_ok();
+        (!is_duration(named) || !starts_with_time).then_some(named)
     }
 
     fn next(&mut self, row: &[String]) -> Result<TraceTime, TraceProblem> {
@@ -302,6 +358,6 @@ fn most_common<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
 fn unknown_format(sample: &[TraceLine]) -> TraceProblem {
     // The first line may be a header, so the second one says more.
     let line = &sample[1.min(sample.len() - 1)];
-    let advice = "pass one timestamp per line, a time and a count per line, or an nginx access log";
+    let advice = "pass one timestamp per line, a time and a count per line, or an access log";
     TraceProblem::new(format!("{} has no time", quote(&line.text)), advice).at_line(line.number)
 }

@@ -8,7 +8,7 @@ use flate2::read::MultiGzDecoder;
 use super::error::TraceProblem;
 
 /// Bounds the memory that a file without line breaks takes.
-const MAX_LINE_BYTES: usize = 256 << 10;
+pub(super) const MAX_LINE_BYTES: usize = 256 << 10;
 
 const GZIP: &[u8] = b"\x1f\x8b";
 /// The first bytes of other formats, with a description and advice.

@@ -1,14 +1,18 @@
-//! Reads recorded load and turns it into arrival times.
+//! Reads recorded load and turns it into arrival times and durations.
 //!
-//! `lines` decodes the file. `layout` detects the format from the first lines and parses each line, with `time` and `number`.
+//! `lines` decodes the file. `layout` detects the format from the first lines and parses each line, with `time`,
+//! `number` and `durations`. It leaves access logs to `access_log`.
 //! `requests` handles files with a line for each request, and `counts` files with a line for each interval.
 
+mod access_log;
 mod columns;
 mod counts;
+mod durations;
 mod error;
 mod layout;
 mod lines;
 mod number;
+mod pretty_json;
 mod query;
 mod requests;
 mod time;
@@ -19,6 +23,7 @@ use std::path::Path;
 
 use bellows_types::Millis;
 
+pub use durations::DurationUnit;
 pub use error::TraceError;
 pub use time::WindowStart;
 
@@ -32,6 +37,8 @@ use requests::RequestTimes;
 pub const MAX_REQUESTS: u64 = 5_000_000;
 /// The longest replay: seven days.
 pub const MAX_LENGTH: Millis = Millis(7 * 24 * 3_600_000);
+/// The longest request: one hour.
+pub const MAX_DURATION: Millis = Millis(3_600_000);
 
 /// The format is detected from this many lines.
 const SAMPLE_LINES: usize = 200;
@@ -51,6 +58,12 @@ pub struct TraceOptions {
     pub values: Option<RowMeaning>,
     /// Counts invalid lines instead of stopping at the first.
     pub skip_invalid: bool,
+    /// The column or JSON field with each request's duration. Absent: detected.
+    pub duration_column: Option<String>,
+    /// Absent: known from the format, or from the name of the column.
+    pub duration_unit: Option<DurationUnit>,
+    /// Returns no durations, and accepts invalid ones.
+    pub ignore_durations: bool,
 }
 
 impl Default for TraceOptions {
@@ -64,6 +77,9 @@ impl Default for TraceOptions {
             columns: Vec::new(),
             values: None,
             skip_invalid: false,
+            duration_column: None,
+            duration_unit: None,
+            ignore_durations: false,
         }
     }
 }
@@ -86,14 +102,36 @@ pub enum RowMeaning {
 pub struct LoadTrace {
     /// Ascending milliseconds since the start, all below `length`.
     pub arrivals: Vec<u64>,
-    /// How long a replica works on each request, at least 1 ms. Absent if the file has no durations.
+    /// How long a replica works on each of `arrivals`, at least 1 ms. Absent if the trace does not say.
     pub durations: Option<Vec<Millis>>,
+    /// Present if `durations` were read from a file.
+    pub duration_source: Option<DurationSource>,
     pub length: Millis,
     /// How the file was read, for example `counts per 60 s`.
     pub format: String,
     /// Absent if the file has no dates.
     pub start_unix_ms: Option<i64>,
     pub skipped_lines: u64,
+}
+
+/// Where the durations of a trace came from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DurationSource {
+    /// For example `request_time in seconds`.
+    pub fields: String,
+    /// The requests that have no duration in the file. They take the mean of the others.
+    pub missing: u64,
+}
+
+impl LoadTrace {
+    pub fn mean_duration(&self) -> Option<Millis> {
+        mean(self.durations.as_ref()?.iter().copied())
+    }
+}
+
+fn mean(durations: impl Iterator<Item = Millis>) -> Option<Millis> {
+    let (count, sum) = durations.fold((0, 0), |(count, sum), duration| (count + 1, sum + duration.0));
+    (sum + count / 2).checked_div(count).map(Millis)
 }
 
 /// Reads a file; `-` is standard input.
@@ -147,11 +185,11 @@ enum ParsedRows {
 
 impl ParsedTrace {
     fn read(input: impl Read, options: &TraceOptions) -> Result<Self, TraceProblem> {
-        let mut lines = TraceLines::open(input)?;
+        let mut lines = pretty_json::join_objects(TraceLines::open(input)?);
         let sample: Vec<TraceLine> = lines.by_ref().take(SAMPLE_LINES).collect::<Result<_, _>>()?;
         let (mut layout, first_row) = TraceLayout::detect(&sample, options)?;
         let mut rows = match layout.meaning() {
-            RowMeaning::Requests => ParsedRows::Requests(Box::new(RequestTimes::new(layout.request_format(), options))),
+            RowMeaning::Requests => ParsedRows::Requests(Box::new(RequestTimes::new(&layout, options))),
             meaning => ParsedRows::Counts(CountRows::new(meaning, layout.has_series_labels())),
         };
         let mut skipped_lines = 0;

@@ -8,7 +8,7 @@ use bellows_types::Millis;
 /// 120, 0 and 30 requests in three minutes.
 const COUNTS: &str = "time,count\n2026-03-31 14:05:00,120\n2026-03-31 14:06:00,0\n2026-03-31 14:07:00,30\n";
 
-fn read(input: impl AsRef<[u8]>, options: &TraceOptions) -> LoadTrace {
+pub(crate) fn read(input: impl AsRef<[u8]>, options: &TraceOptions) -> LoadTrace {
     let trace = trace::read("t", input.as_ref(), options)
         .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(input.as_ref())));
     assert!(trace.arrivals.is_sorted() && trace.arrivals.iter().all(|at| *at < trace.length.0));
@@ -21,7 +21,7 @@ fn per(period_ms: u64, trace: &LoadTrace) -> Vec<usize> {
     (0..trace.length.0.div_ceil(period_ms)).map(count).collect()
 }
 
-fn options(change: impl FnOnce(&mut TraceOptions)) -> TraceOptions {
+pub(crate) fn options(change: impl FnOnce(&mut TraceOptions)) -> TraceOptions {
     let mut options = TraceOptions::default();
     change(&mut options);
     options
@@ -31,7 +31,7 @@ fn log_line(time: &str) -> String {
     format!("2001:db8::1 - - [{time}] \"GET /a?b=[1],2;3 HTTP/1.1\" 200 612 \"-\" \"curl/8 (x, y)\"\n")
 }
 
-fn gzip(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(bytes).expect("it writes to memory");
     encoder.finish().expect("it writes to memory")
@@ -191,7 +191,9 @@ fn bad_traces_get_line_reason_and_advice() {
         ("46112.5,5\n46112.500694,5\n", "t: has times such as 46112.5", "YYYY-MM-DD"),
         ("0,5\n", "t: has only one count", "--interval 1m"),
         ("0,0\n60,0\n", "t: has no request to replay", "--scale"),
-        ("{\"time\": 1}\n", "t:1: is JSON", "jq"),
+        ("{\"status\": \"success\", \"data\": {}}\n", "t:1: is JSON", "jq"),
+        ("{\"time\": 1, \"count\": 5}\n", "t:1: is JSON", "jq"),
+        ("[[1774965900, 5], [1774965960, 7]]\n", "t:1: is JSON", "jq"),
         ("PK\x03\x04...", "t: is a spreadsheet or a ZIP archive", "save it as CSV"),
         (&cut_log, "t:2: \"10.0.0.1 - - [31/Mar\" has no time", "remove the line"),
         ("0,1e12\n60,1\n", "t: the replay would have at least 1000000000001 requests", "--scale 0.1"),
