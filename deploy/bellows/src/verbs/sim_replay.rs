@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use bellows_replay::comparison::{self, ComparisonError, ScalerComparison};
-use bellows_replay::trace::{self, RowMeaning, TraceError, TraceOptions, WindowStart};
+use bellows_replay::measures::Lateness;
+use bellows_replay::trace::{self, DurationUnit, LoadTrace, RowMeaning, TraceError, TraceOptions, WindowStart};
 use bellows_replay::{page, summary};
 use bellows_sim::chaos::ReplayedApp;
 use bellows_types::{AppSpec, Millis};
@@ -18,16 +19,21 @@ const AFTER: &str = "\
 Runs the code of controller and agents in virtual time, and needs no cluster and no root. Beside it, models of the documented rules of \
 Kubernetes' HPA and of Knative get the same requests.
 
-A trace has one timestamp per line, counts per interval as CSV, or the lines of an nginx access log. The format is detected, and gzip \
-is unpacked. One replay has at most 5 million requests and 7 days.
+A trace is an access log of Bellows, of a proxy or of a cloud load balancer, a line for each request as CSV or JSON, or counts per \
+interval as CSV. The format is detected, and gzip is unpacked. Each request takes as long as the trace says, unless you pass \
+--service-time. One replay has at most 5 million requests and 7 days.
 
 Examples:
-  bellows sim replay -f web.yaml --trace access.log --start-time 5s --service-time 500ms
+  bellows logs web --access --timestamps --since 2h >access.log
+  bellows sim replay -f web.yaml --trace access.log --start-time 5s
+  bellows sim replay -f llm.yaml --trace requests.csv --start-time 20s --duration-column GeneratedTokens --duration-unit 50ms
   bellows sim replay -f web.yaml --trace counts.csv --start-time 5s --service-time 80ms --from 9h --duration 2h --html replay.html
 
-JSON: {app, start_time_ms, service_time_ms, late_ms, threads, trace: {format, requests, duration_ms, start_unix_ms, skipped_lines}, \
+JSON: {app, start_time_ms, service_time_ms, late_ms, late_rule, threads, trace: {format, requests, duration_ms, start_unix_ms, \
+skipped_lines}, durations: {source, missing, p50_ms, max_ms}, \
 results: [{autoscaler, late, failed, p50_ms, p95_ms, p99_ms, replica_ms, peak_replicas}], note}. autoscaler is bellows, hpa_model or \
-knative_model. A percentile that falls on a failed request is null.";
+knative_model. A percentile that falls on a failed request is null. With --service-time, durations is null. Without it, \
+service_time_ms is the mean duration. late_rule is after or waited; with waited, late_ms applies to a request of the mean duration.";
 
 /// The longest start and the longest request.
 const MAX_APP_TIME: Millis = Millis(3_600_000);
@@ -48,10 +54,11 @@ pub struct ReplayArgs {
     /// How long a replica takes to become ready
     #[arg(long, value_name = "DURATION", value_parser = app_time)]
     start_time: Millis,
-    /// How long a replica works on one request
+    /// How long a replica works on every request [default: each request's duration in the trace]
     #[arg(long, value_name = "DURATION", value_parser = app_time)]
-    service_time: Millis,
-    /// A request that takes longer is late [default: twice the service time]
+    service_time: Option<Millis>,
+    /// A request that takes longer is late [default: twice --service-time; without it, the request's duration plus the larger of
+    /// that duration and 500ms]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     late: Option<Millis>,
     /// Requests that one replica works on at once [default: concurrency.limit, else the policy's concurrency target]
@@ -88,6 +95,12 @@ struct TraceArgs {
     /// The time that one count covers [default: the usual distance between rows]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     interval: Option<Millis>,
+    /// The column or JSON field with each request's duration [default: detected]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["column", "values", "interval"])]
+    duration_column: Option<String>,
+    /// What 1 means in a duration: s, ms, us, ns, or a duration such as 50ms for a column of tokens [default: detected]
+    #[arg(long, value_name = "UNIT")]
+    duration_unit: Option<DurationUnit>,
     /// Skip and count invalid lines instead of stopping at the first
     #[arg(long)]
     skip_invalid: bool,
@@ -132,7 +145,7 @@ fn window_start(text: &str) -> Result<WindowStart, String> {
 }
 
 impl TraceArgs {
-    fn options(&self) -> TraceOptions {
+    fn options(&self, ignore_durations: bool) -> TraceOptions {
         TraceOptions {
             from: self.from,
             duration: self.duration,
@@ -147,6 +160,9 @@ impl TraceArgs {
                 ValueKind::Requests => RowMeaning::Requests,
             }),
             skip_invalid: self.skip_invalid,
+            duration_column: self.duration_column.clone(),
+            duration_unit: self.duration_unit,
+            ignore_durations,
         }
     }
 }
@@ -156,16 +172,17 @@ pub fn run(arguments: &ReplayArgs, globals: &Globals) -> Result<(), Failure> {
     if arguments.file == Path::new("-") && arguments.trace == Path::new("-") {
         return Err(Failure::usage("--file and --trace cannot both be standard input").hint("pass a path for one"));
     }
-    let app = replayed_app(arguments, globals)?;
-    let late_after = arguments.late.unwrap_or(app.service_time + app.service_time);
-    if late_after < app.service_time {
-        let message = format!("--late is {late_after}, but each request takes at least {}", app.service_time);
-        return Err(Failure::usage(message).hint("--late includes the service time; raise it"));
-    }
-    let trace = trace::read_file(&arguments.trace, &arguments.reading.options()).map_err(invalid_trace)?;
+    let (spec, threads) = spec_and_threads(arguments, globals)?;
+    let late = lateness(arguments)?;
+
+    let options = arguments.reading.options(arguments.service_time.is_some());
+    let trace = trace::read_file(&arguments.trace, &options).map_err(invalid_trace)?;
     let trace_name = trace::display_name(&arguments.trace);
-    let comparison = ScalerComparison::run(&app, &trace, bellows_replay::measures::Lateness::After(late_after))
-        .map_err(not_replayable)?;
+    let service_time = arguments.service_time.or_else(|| trace.mean_duration());
+    let service_time = service_time.ok_or_else(|| no_durations(&trace, &trace_name))?;
+
+    let app = ReplayedApp { spec, start_time: arguments.start_time, service_time, threads };
+    let comparison = ScalerComparison::run(&app, &trace, late).map_err(not_replayable)?;
     if globals.json() {
         output::json(&comparison.document())?
     } else {
@@ -178,7 +195,19 @@ pub fn run(arguments: &ReplayArgs, globals: &Globals) -> Result<(), Failure> {
     })
 }
 
-fn replayed_app(arguments: &ReplayArgs, globals: &Globals) -> Result<ReplayedApp, Failure> {
+fn lateness(arguments: &ReplayArgs) -> Result<Lateness, Failure> {
+    match (arguments.late, arguments.service_time) {
+        (Some(late), Some(service_time)) if late < service_time => {
+            let message = format!("--late is {late}, but each request takes at least {service_time}");
+            Err(Failure::usage(message).hint("--late includes the service time; raise it"))
+        }
+        (Some(late), _) => Ok(Lateness::After(late)),
+        (None, Some(service_time)) => Ok(Lateness::After(service_time + service_time)),
+        (None, None) => Ok(Lateness::Waited),
+    }
+}
+
+fn spec_and_threads(arguments: &ReplayArgs, globals: &Globals) -> Result<(AppSpec, u32), Failure> {
     let mut specs: Vec<_> = appfile::load(&arguments.file, &globals.tenant)?.into_iter().map(|app| app.spec).collect();
     let file = trace::display_name(&arguments.file);
     let names = specs.iter().map(|spec| spec.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -196,7 +225,7 @@ fn replayed_app(arguments: &ReplayArgs, globals: &Globals) -> Result<ReplayedApp
         Failure::usage(format!("app {} does not say how many requests a replica works on at once", spec.name))
             .hint("pass --threads with the number of its threads or worker processes")
     })?;
-    Ok(ReplayedApp { spec, start_time: arguments.start_time, service_time: arguments.service_time, threads })
+    Ok((spec, threads))
 }
 
 fn print(comparison: &ScalerComparison<'_>, trace_name: &str) -> Result<(), Failure> {
@@ -205,6 +234,12 @@ fn print(comparison: &ScalerComparison<'_>, trace_name: &str) -> Result<(), Fail
     comparison.results.iter().for_each(|result| table.row(comparison.cells(result)));
     table.print("nothing was replayed")?;
     output::line(&format!("\n{}", comparison.notes().join("\n")))
+}
+
+fn no_durations(trace: &LoadTrace, trace_name: &str) -> Failure {
+    Failure::usage(format!("{trace_name} ({}) does not say how long its requests take", trace.format)).hint(
+        "pass --service-time, for example 200ms; or name a column or JSON field of durations with --duration-column",
+    )
 }
 
 fn not_replayable(error: ComparisonError) -> Failure {

@@ -11,10 +11,13 @@ const WEB: &str = "name: web\nimage: web:1\nports: [8080]\nroutes: [{host: web.t
                    policy: {min: 1, max: 20, concurrency: {target: 3}}\n";
 /// One request a second, then twenty.
 const COUNTS: &str = "time,requests\n2026-03-31 14:05:00,30\n2026-03-31 14:05:30,600\n";
-const REPLAY: [&str; 8] = ["sim", "replay", "-f", "app.yaml", "--start-time", "2s", "--service-time", "500ms"];
+/// Two requests that a replica worked on for 100 ms and for 3 s.
+const ACCESS_LOG: &str = "2026-03-31T14:05:01.000Z 1-2-57 | 203.0.113.7 GET web.test/ 200 took=900.0ms held=800.0ms\n\
+                          2026-03-31T14:05:08.000Z 1-2-57 | 203.0.113.7 GET web.test/ 200 took=3000.0ms held=0.0ms\n";
+const REPLAY: [&str; 6] = ["sim", "replay", "-f", "app.yaml", "--start-time", "2s"];
 
 /// Runs a replay in a folder with `app.yaml` and `load.csv`. The latter is also standard input.
-fn replay_in(folder: &Path, app: &str, trace: &str, flags: &[&str]) -> Outcome {
+fn run_in(folder: &Path, app: &str, trace: &str, flags: &[&str]) -> Outcome {
     std::fs::write(folder.join("app.yaml"), app).expect("a temporary file");
     std::fs::write(folder.join("load.csv"), trace).expect("a temporary file");
     let mut command = command(folder, &[&REPLAY, flags].concat());
@@ -23,6 +26,14 @@ fn replay_in(folder: &Path, app: &str, trace: &str, flags: &[&str]) -> Outcome {
     }
     command.current_dir(folder).stdin(std::fs::File::open(folder.join("load.csv")).expect("it was just written"));
     outcome(command)
+}
+
+fn replay_in(folder: &Path, app: &str, trace: &str, flags: &[&str]) -> Outcome {
+    run_in(folder, app, trace, &[&["--service-time", "500ms"], flags].concat())
+}
+
+fn replay_with_durations(trace: &str, flags: &[&str]) -> Outcome {
+    run_in(tempfile::tempdir().expect("a temporary folder").path(), WEB, trace, flags)
 }
 
 fn replay(app: &str, trace: &str, flags: &[&str]) -> Outcome {
@@ -61,6 +72,37 @@ fn a_burst_adds_replicas_and_repeats_exactly() {
     }
     assert_eq!(replay(WEB, COUNTS, &["-o", "json", "--trace", "-"]).json(), document);
     assert_ne!(replay(WEB, COUNTS, &["-o", "json", "--seed", "2"]).json(), document);
+}
+
+#[test]
+fn requests_take_as_long_as_the_log_says_unless_a_service_time_is_given() {
+    let fields = |outcome: Outcome| {
+        let document = outcome.json();
+        json!(["service_time_ms", "late_ms", "late_rule", "durations"].map(|field| &document[field]))
+    };
+    let durations = json!({"source": "took - held in milliseconds", "missing": 0, "p50_ms": 100, "max_ms": 3_000});
+    assert_eq!(fields(replay_with_durations(ACCESS_LOG, &["-o", "json"])), json!([1_550, 3_100, "waited", durations]));
+    let with_limit = replay_with_durations(ACCESS_LOG, &["-o", "json", "--late", "1s"]);
+    assert_eq!(fields(with_limit), json!([1_550, 1_000, "after", durations]));
+    assert_eq!(fields(replay(WEB, ACCESS_LOG, &["-o", "json"])), json!([500, 1_000, "after", null]));
+}
+
+#[test]
+fn a_column_of_tokens_gives_the_durations() {
+    let trace = "TIMESTAMP,ContextTokens,GeneratedTokens\n2023-11-16 18:15:46.6805900,374,4\n";
+    let outcome = replay_with_durations(trace, &["--duration-column", "GeneratedTokens", "--duration-unit", "50ms"]);
+    let text = outcome.full_output();
+    assert!(text.contains("Durations from GeneratedTokens in units of 50ms: median 200 ms"), "{text}");
+}
+
+#[test]
+fn a_trace_without_durations_needs_a_service_time() {
+    let outcome = replay_with_durations(COUNTS, &[]);
+    let message = "load.csv (counts per 30 s) does not say how long its requests take";
+    assert!(
+        outcome.code == 2 && outcome.err.contains(message) && outcome.err.contains("--service-time"),
+        "{outcome:?}"
+    );
 }
 
 #[test]
