@@ -96,7 +96,7 @@ struct TraceArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     interval: Option<Millis>,
     /// The column or JSON field with each request's duration [default: detected]
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["column", "values", "interval"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["column", "interval"])]
     duration_column: Option<String>,
     /// What 1 means in a duration: s, ms, us, ns, or a duration such as 50ms for a column of tokens [default: detected]
     #[arg(long, value_name = "UNIT")]

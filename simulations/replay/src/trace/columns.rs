@@ -67,6 +67,10 @@ impl TableSample {
 
     /// Returns the columns whose values are added. None means that each row is one request.
     pub(super) fn value_columns(&self, options: &TraceOptions) -> Result<Vec<usize>, TraceProblem> {
+        if options.duration_column.is_some() && options.values.is_some_and(|values| values != RowMeaning::Requests) {
+            let advice = "leave out --values if each row is one request, and --duration-column if not";
+            return Err(TraceProblem::new("cannot have both counts and a duration for each request", advice));
+        }
         if options.values == Some(RowMeaning::Requests) || options.duration_column.is_some() {
             return Ok(Vec::new());
         }

@@ -3,7 +3,7 @@
 use bellows_replay::benchmark;
 use bellows_replay::comparison::ScalerComparison;
 use bellows_replay::measures::Lateness;
-use bellows_replay::trace::{self, DurationUnit, LoadTrace, TraceOptions, WindowStart};
+use bellows_replay::trace::{self, DurationUnit, LoadTrace, RowMeaning, TraceOptions, WindowStart};
 use bellows_types::Millis;
 
 use crate::traces::{options, read};
@@ -39,6 +39,7 @@ fn durations_are_the_same_in_every_spelling() {
     let tokens = "TIMESTAMP,ContextTokens,GeneratedTokens\n2023-11-16 18:15:46.2500900,374,30\n2023-11-16 18:15:47.5001690,396,1\n";
     let chosen = [
         (tokens, column("GeneratedTokens", Some("50ms"))),
+        ("{\"time\":0.25,\"token_count\":30}\n{\"time\":1.5,\"token_count\":1}\n", column("token_count", Some("50ms"))),
         ("0.25,1.5\n1.5,0.05\n", column("2", Some("s"))),
         ("1500000,0.25\n50000,1.5\n", column("1", Some("us"))),
         ("time,duration\n0.25,1500\n1.5,50\n", options(|it| it.duration_unit = "ms".parse().ok())),
@@ -75,6 +76,9 @@ fn the_summary_says_where_the_durations_came_from() {
 #[test]
 fn counts_have_no_durations() {
     assert_eq!(read("time,count,latency_ms\n0,5,20\n60,5,30\n", &TraceOptions::default()).durations, None);
+    let both = TraceOptions { values: Some(RowMeaning::Counts), ..column("2", Some("ms")) };
+    let error = trace::read("t", "0,5\n60,5\n".as_bytes(), &both).expect_err("the options contradict each other");
+    assert!(error.reason.starts_with("cannot have both counts and a duration"), "{error}");
 }
 
 /// The request that arrives in second N takes N + 1 ms.

@@ -302,7 +302,10 @@ pub(super) const FORMATS: &[LogFormat] = &[
     // Any other text with a time in square brackets, such as the common and the combined log format.
     LogFormat {
         name: "access log",
-        syntax: Text { request: r"\[[0-9]+[-/.][^\]\[]+[-/.][^\]\[]*:[^\]\[]*\]", other: None },
+        syntax: Text {
+            request: r"\[(?:[0-9]{4}[-/.][0-9]+[-/.]|[0-9]+[-/.][0-9A-Za-z]+[-/.][0-9]{4})[^\]\[]*:[^\]\[]*\]",
+            other: None,
+        },
         time: &[],
         since_arrival: None,
         durations: &[],

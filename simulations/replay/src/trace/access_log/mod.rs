@@ -13,7 +13,7 @@ use super::error::{TraceProblem, quote};
 use super::layout::{RequestTiming, TraceRow};
 use super::lines::TraceLine;
 use super::time::{self, TraceTime};
-use super::{DurationUnit, MAX_DURATION, TraceOptions};
+use super::{DurationUnit, MAX_DURATION, RowMeaning, TraceOptions};
 use fields::{LineFields, LineKind, LineSplitter};
 use formats::{FORMATS, LogFormat, LogSyntax, LogTimer};
 
@@ -50,7 +50,7 @@ impl LogLayout {
 
         let unit = options.duration_unit;
         let mut layout = Self { format, splitter, durations: LogDurations::Ignored, unit, duration_fields: None };
-        layout.check_times(&requests, &sample[0])?;
+        layout.check_times(&requests, &sample[0], options)?;
         if !options.ignore_durations {
             layout.find_durations(&requests, options)?;
         }
@@ -99,11 +99,18 @@ impl LogLayout {
     }
 
     /// Refuses a log without times, and JSON that holds counts instead of requests.
-    fn check_times(&self, requests: &[LineFields<'_>], first: &TraceLine) -> Result<(), TraceProblem> {
+    fn check_times(
+        &self,
+        requests: &[LineFields<'_>],
+        first: &TraceLine,
+        options: &TraceOptions,
+    ) -> Result<(), TraceProblem> {
         let has_time = |fields: &LineFields<'_>| self.format.time.iter().any(|field| fields.get(field).is_some());
         let has_times = self.format.time.is_empty() || requests.iter().any(has_time);
         let names = field_names(requests);
+        let is_declared = options.duration_column.is_some() || options.values == Some(RowMeaning::Requests);
         let has_counts = self.format.durations.is_empty()
+            && !is_declared
             && names.iter().any(|name| names_load(name))
             && !names.iter().any(|name| durations::names_duration(name));
         match self.format.syntax {
@@ -111,7 +118,10 @@ impl LogLayout {
                 "is an access log of Bellows without times",
                 "save it with `bellows logs APP --access --timestamps`",
             )),
-            LogSyntax::Json { .. } if !has_times || has_counts => Err(unknown_json(first)),
+            LogSyntax::Json { .. } if !has_times => Err(unknown_json(first)),
+            LogSyntax::Json { .. } if has_counts => {
+                Err(unknown_json(first).or_else("pass --values requests if each line is one request"))
+            }
             _ => Ok(()),
         }
     }
