@@ -40,7 +40,7 @@ impl ComparisonError {
             }
             Self::NoReplicas(_) => "raise `replicas`, or declare a `policy`",
             Self::NoPort(_) => "add the port on which the app listens, for example `ports: [8080]`",
-            Self::Timeout { .. } => "raise `timeouts.request`, or lower --service-time",
+            Self::Timeout { .. } => "raise `timeouts.request`, or replay shorter requests",
             Self::Refused { .. } => "correct the app file",
         }
     }
