@@ -19,6 +19,7 @@ mod failover;
 mod flash_crowd;
 mod images;
 mod launch;
+mod long_requests;
 mod many_alive;
 mod memory;
 mod newest_first;
@@ -62,6 +63,7 @@ enum Benchmark {
     Images(images::Arguments),
     Layers(images::layers::LayersBenchArgs),
     FlashCrowd(flash_crowd::Arguments),
+    LongRequests(long_requests::Arguments),
     #[command(hide = true)]
     HyperProxy {
         listen: std::net::SocketAddr,
@@ -117,6 +119,7 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::Elastic(arguments) => print_async(elastic::run(arguments, globals), globals),
         Benchmark::Scale(arguments) => scale::run(arguments, globals),
         Benchmark::FlashCrowd(arguments) => print_async(flash_crowd::run(arguments, globals), globals),
+        Benchmark::LongRequests(arguments) => print_async(long_requests::run(arguments, globals), globals),
         Benchmark::Images(arguments) => print_async(images::run(arguments, globals), globals),
         Benchmark::Layers(arguments) => print_async(images::layers::run(arguments, globals), globals),
         Benchmark::Traffic(arguments) => print_async(traffic::run(arguments, globals), globals),

@@ -179,13 +179,13 @@ fn benchmark_rows(flags: &[&str]) -> Vec<Value> {
     outcome.json().as_array().expect("a list of rows").clone()
 }
 
-/// Each start time has four rows for each load and for their sum, and one for the lost loads.
+/// Each mix and start time has four rows for each load and for their sum, and four that count loads.
 #[test(slow)]
 fn the_benchmark_runs_the_generated_loads_without_a_trace() {
-    assert_eq!(benchmark_rows(&[]).len(), 3 * (4 * 5 + 1));
+    assert_eq!(benchmark_rows(&[]).len(), 9 * (4 * 5 + 4));
 }
 
 #[test(slow)]
 fn the_benchmark_runs_ten_windows_of_the_world_cup() {
-    assert_eq!(benchmark_rows(&["--trace", world_cup().to_str().expect("the path is text")]).len(), 3 * (4 * 15 + 1));
+    assert_eq!(benchmark_rows(&["--trace", world_cup().to_str().expect("the path is text")]).len(), 9 * (4 * 15 + 4));
 }

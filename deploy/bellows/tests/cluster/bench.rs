@@ -133,6 +133,14 @@ fn a_flash_crowd_is_measured_beside_the_hpa_rule() {
 }
 
 #[test(slow)]
+fn long_requests_from_zero_are_all_answered() {
+    machine(&[]);
+    let rows = rows(&["long-requests", "--request-seconds", "6"]);
+    let failed = rows.iter().filter(|row| row["unit"] == "requests").map(|row| row["value"].as_f64());
+    assert_eq!(failed.collect::<Vec<_>>(), [Some(0.0); 2], "{rows:#?}");
+}
+
+#[test(slow)]
 fn the_dashboard_is_measured_in_a_browser() {
     machine(&["chromium"]);
     let rows = rows(&["dashboard", "--nodes=20", "--replicas=100", "--apps=2", "--watch=1s"]);
