@@ -233,6 +233,10 @@ fn redis_problem(redis: &RedisSource, block: &Block<'_>) -> Option<String> {
     if block.has("ca") && !block.has("tls") {
         return Some("has `ca`, and would connect without TLS; add `tls: true`".to_owned());
     }
+    if block.has("library") && block.count(&QUEUES) == 0 {
+        let usual = if redis.library == QueueLibrary::Celery.name() { "celery" } else { "default" };
+        return Some(format!("has `library`, which needs `queue`; add its name, for example `queue: {usual}`"));
+    }
     if block.count(&QUEUES) != 1 {
         return Some("needs exactly one of queue, list, stream".to_owned());
     }
@@ -245,6 +249,9 @@ fn redis_problem(redis: &RedisSource, block: &Block<'_>) -> Option<String> {
         return Some(format!("has `{field}`, which needs `{needed}`; {advice}"));
     }
     let library = QueueLibrary::ALL.into_iter().find(|library| library.name() == redis.library)?;
+    if redis.queue.contains(',') {
+        return Some("names several queues; add one metric for each".to_owned());
+    }
     library.queue_problem(&redis.queue).map(|(problem, advice)| format!("{problem}; {advice}"))
 }
 

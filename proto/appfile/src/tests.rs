@@ -61,6 +61,16 @@ const INVALID: &[(&str, &str, bool)] = &[
         true,
     ),
     (
+        "library without a queue",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, redis: {address: queue, library: celery}}]}\n",
+        true,
+    ),
+    (
+        "several queues",
+        "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, redis: {address: queue, library: rq, queue: 'a,b'}}]}\n",
+        false,
+    ),
+    (
         "key as a queue",
         "name: web\nimage: web\npolicy: {min: 0, max: 1, metrics: [{name: m, target: 1, redis: {address: queue, library: bullmq, queue: 'bull:mail:wait'}}]}\n",
         false,

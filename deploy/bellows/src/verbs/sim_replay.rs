@@ -237,9 +237,8 @@ fn print(comparison: &ScalerComparison<'_>, trace_name: &str) -> Result<(), Fail
 }
 
 fn no_durations(trace: &LoadTrace, trace_name: &str) -> Failure {
-    Failure::usage(format!("{trace_name} ({}) does not say how long its requests take", trace.format)).hint(
-        "pass --service-time, for example 200ms; or name a column or JSON field of durations with --duration-column",
-    )
+    Failure::usage(format!("{trace_name} ({}) does not say how long its requests take", trace.format))
+        .hint("pass --service-time, for example 200ms; in a table or in JSON, --duration-column can name the durations")
 }
 
 fn not_replayable(error: ComparisonError) -> Failure {

@@ -100,6 +100,16 @@ fn logs_written_from_documentation_are_read() {
 }
 
 #[test]
+fn a_duration_after_the_combined_format_is_found() {
+    let combined = r#"127.0.0.1 - - [31/Mar/2026:14:05:00 +0000] "GET / HTTP/1.1" 200 2 "-" "hey/0.0.1""#;
+    for (tail, program) in [("2.015000", "gunicorn"), ("113 2.015", "nginx")] {
+        let trace = read(format!("{combined} {tail}\n"), &TraceOptions::default());
+        assert_eq!(trace.format, format!("{program} access log"));
+        assert_eq!(durations_ms(&trace), [2_015], "{tail}");
+    }
+}
+
+#[test]
 fn the_common_and_the_combined_format_have_no_durations() {
     for file in ["nginx-combined.log", "apache-common.log"] {
         let trace = read(sample(file), &TraceOptions::default());

@@ -7,7 +7,7 @@ const MILLISECONDS: DurationUnit = DurationUnit::MILLISECONDS;
 const NANOSECONDS: DurationUnit = DurationUnit::NANOSECONDS;
 
 /// A field is a named group of a text format's pattern, or a path such as `request.held_ms` in a JSON object.
-pub(super) struct LogFormat {
+pub(super) struct AccessLogFormat {
     pub name: &'static str,
     pub syntax: LogSyntax,
     /// The first of these fields that a line has is its time. Text without them has its time in square brackets.
@@ -77,8 +77,8 @@ macro_rules! upstream_times {
 const NGINX_TOTAL: LogTimer = Field("request_time", SECONDS);
 const NGINX_DURATIONS: &[LogTimer] = &[Field("upstream_response_time", SECONDS), NGINX_TOTAL];
 
-pub(super) const FORMATS: &[LogFormat] = &[
-    LogFormat {
+pub(super) const FORMATS: &[AccessLogFormat] = &[
+    AccessLogFormat {
         name: "Bellows access log",
         syntax: Text {
             request: r"^(?:(?<time>[0-9-]+T[^ ]+) )?.* took=(?<took>[0-9.]+)ms held=(?<held>[0-9.]+)ms$",
@@ -88,7 +88,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         since_arrival: Some(Field("took", MILLISECONDS)),
         durations: &[AfterHold("took", "held")],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "Bellows access log",
         syntax: Json { request: &[("request.held_ms", "")], other: Some("stream") },
         time: &["time"],
@@ -96,7 +96,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         durations: &[AfterHold("request.duration_ms", "request.held_ms")],
     },
     // HAProxy's Tr ends with the response's headers, so it would leave out a streamed body.
-    LogFormat {
+    AccessLogFormat {
         name: "HAProxy access log",
         syntax: Text {
             request: r"\] [^ ]+ [^ ]+ (?<TR>-?[0-9]+)/(?<Tw>-?[0-9]+)/(?<Tc>-?[0-9]+)/-?[0-9]+/\+?(?<Ta>[0-9]+) ",
@@ -107,7 +107,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         durations: &[Minus("Ta", &["TR", "Tw", "Tc"])],
     },
     // Envoy's upstream service time also ends with the headers, and it includes the wait for a connection.
-    LogFormat {
+    AccessLogFormat {
         name: "Envoy access log",
         syntax: Text {
             request: concat!(
@@ -122,7 +122,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         since_arrival: None,
         durations: &[Field("DURATION", MILLISECONDS)],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "Envoy access log",
         syntax: Json {
             request: &[("response_flags", ""), ("upstream_cluster", ""), ("upstream_service_time", "")],
@@ -132,28 +132,28 @@ pub(super) const FORMATS: &[LogFormat] = &[
         since_arrival: None,
         durations: &[Field("duration", MILLISECONDS), Field("upstream_service_time", MILLISECONDS)],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "Traefik access log",
         syntax: Text { request: after_common!(" [0-9]+ [^ ]+ [^ ]+ (?<Duration>[0-9]+)ms$"), other: None },
         time: &[],
         since_arrival: None,
         durations: &[Field("Duration", MILLISECONDS)],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "Traefik access log",
         syntax: Json { request: &[("StartUTC", ""), ("StartLocal", "")], other: Some("level") },
         time: &["StartUTC", "StartLocal"],
         since_arrival: None,
         durations: &[Field("OriginDuration", NANOSECONDS), Field("Duration", NANOSECONDS)],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "Caddy access log",
         syntax: Json { request: &[("logger", "http.log.access")], other: Some("msg") },
         time: &["ts"],
         since_arrival: Some(Field("duration", SECONDS)),
         durations: &[Field("duration", SECONDS)],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "ingress-nginx access log",
         syntax: Text {
             request: after_common!(
@@ -168,7 +168,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         since_arrival: Some(NGINX_TOTAL),
         durations: NGINX_DURATIONS,
     },
-    LogFormat {
+    AccessLogFormat {
         name: "nginx access log",
         syntax: Text {
             request: after_common!(
@@ -186,11 +186,11 @@ pub(super) const FORMATS: &[LogFormat] = &[
         durations: NGINX_DURATIONS,
     },
     // nginx writes its timers with three decimals. With more than two timers, their order is unknown.
-    LogFormat {
+    AccessLogFormat {
         name: "nginx access log",
         syntax: Text {
             request: after_common!(
-                r#" "?(?<request_time>[0-9]{1,6}\.[0-9]{3})"?(?: "?"#,
+                r#"(?: [0-9]+)* "?(?<request_time>[0-9]{1,6}\.[0-9]{3})"?(?: "?"#,
                 upstream_times!(),
                 r#""?)??(?: [.p])?$"#
             ),
@@ -200,7 +200,15 @@ pub(super) const FORMATS: &[LogFormat] = &[
         since_arrival: Some(NGINX_TOTAL),
         durations: NGINX_DURATIONS,
     },
-    LogFormat {
+    // gunicorn writes `%(L)s` with six decimals, and takes the time when it writes the line.
+    AccessLogFormat {
+        name: "gunicorn access log",
+        syntax: Text { request: after_common!(r" (?<request_time>[0-9]{1,6}\.[0-9]{6})$"), other: Some(r"^\[") },
+        time: &[],
+        since_arrival: Some(NGINX_TOTAL),
+        durations: &[NGINX_TOTAL],
+    },
+    AccessLogFormat {
         name: "Apache access log",
         syntax: Text { request: after_common!(" (?<duration>[0-9]+)$"), other: None },
         time: &[],
@@ -208,7 +216,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         durations: &[Assumed("duration", DurationUnit::MICROSECONDS)],
     },
     // The second time in a line is request_creation_time. The first is that of the response.
-    LogFormat {
+    AccessLogFormat {
         name: "AWS ALB access log",
         syntax: Text {
             request: concat!(
@@ -222,7 +230,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         since_arrival: None,
         durations: &[Field("target_processing_time", SECONDS)],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "AWS ALB access log",
         syntax: Text {
             request: r"^[a-z0-9]+ (?<time>[^ ]+Z) app/(?:[^ ]+ ){4}(?<target_processing_time>[0-9.-]+) ",
@@ -232,7 +240,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         since_arrival: Some(Field("target_processing_time", SECONDS)),
         durations: &[Field("target_processing_time", SECONDS)],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "AWS Classic Load Balancer access log",
         syntax: Text {
             request: concat!(
@@ -245,7 +253,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         since_arrival: None,
         durations: &[Field("backend_processing_time", SECONDS)],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "CloudFront access log",
         syntax: Text {
             request: r"^(?<time>[0-9-]{10}\t[0-9:]{8})\t(?:[^\t]*\t){14}[a-z]+\t[0-9-]+\t(?<time_taken>[0-9.-]+)",
@@ -255,7 +263,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         since_arrival: Some(Field("time_taken", SECONDS)),
         durations: &[Field("time_taken", SECONDS)],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "Google Cloud request log",
         syntax: Json {
             request: &[("httpRequest.latency", ""), ("httpRequest.requestUrl", "")],
@@ -267,21 +275,21 @@ pub(super) const FORMATS: &[LogFormat] = &[
     },
     // Version 2 of the gateway counts in seconds, and version 1 in milliseconds. Azure does not document whether the
     // time is the start or the end. A log line is usually written, and dated, at the end.
-    LogFormat {
+    AccessLogFormat {
         name: "Azure Application Gateway access log",
         syntax: Json { request: &[("properties.serverResponseLatency", "")], other: None },
         time: &["timeStamp", "time"],
         since_arrival: Some(Field("properties.timeTaken", SECONDS)),
         durations: &[Field("properties.serverResponseLatency", SECONDS), Field("properties.timeTaken", SECONDS)],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "Azure Application Gateway v1 access log",
         syntax: Json { request: &[("properties.instanceId", "ApplicationGatewayRole")], other: None },
         time: &["time"],
         since_arrival: Some(Field("properties.timeTaken", MILLISECONDS)),
         durations: &[Field("properties.timeTaken", MILLISECONDS)],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "Cloudflare request log",
         syntax: Json { request: &[("EdgeStartTimestamp", "")], other: None },
         time: &["EdgeStartTimestamp"],
@@ -292,7 +300,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
             Between("EdgeStartTimestamp", "EdgeEndTimestamp"),
         ],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "nginx access log",
         syntax: Json { request: &[("request_time", "")], other: None },
         time: TIME_FIELDS,
@@ -300,7 +308,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         durations: NGINX_DURATIONS,
     },
     // Any other text with a time in square brackets, such as the common and the combined log format.
-    LogFormat {
+    AccessLogFormat {
         name: "access log",
         syntax: Text {
             request: r"\[(?:[0-9]{4}[-/.][0-9]+[-/.]|[0-9]+[-/.][0-9A-Za-z]+[-/.][0-9]{4})[^\]\[]*:[^\]\[]*\]",
@@ -310,7 +318,7 @@ pub(super) const FORMATS: &[LogFormat] = &[
         since_arrival: None,
         durations: &[],
     },
-    LogFormat {
+    AccessLogFormat {
         name: "JSON, one request per line",
         syntax: Json { request: &[], other: None },
         time: TIME_FIELDS,

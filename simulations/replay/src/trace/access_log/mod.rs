@@ -15,13 +15,13 @@ use super::lines::TraceLine;
 use super::time::{self, TraceTime};
 use super::{DurationUnit, MAX_DURATION, RowMeaning, TraceOptions};
 use fields::{LineFields, LineKind, LineSplitter};
-use formats::{FORMATS, LogFormat, LogSyntax, LogTimer};
+use formats::{AccessLogFormat, FORMATS, LogSyntax, LogTimer};
 
 /// A web server needs longer than this for most requests. Smaller durations show that an assumed unit is wrong.
 const MIN_PLAUSIBLE_MS: f64 = 0.1;
 
 pub(super) struct LogLayout {
-    format: &'static LogFormat,
+    format: &'static AccessLogFormat,
     splitter: LineSplitter,
     durations: LogDurations,
     /// Replaces the units of the format's timers.
