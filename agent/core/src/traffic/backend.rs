@@ -61,7 +61,7 @@ pub struct Backend {
     pub(super) last_request: Option<Timestamp>,
     /// When this attempt first responded to this ingress.
     first_answer: Option<Timestamp>,
-    /// Requests that were sent before that and are not answered yet.
+    /// Requests that wait for that first response.
     sent_while_new: u32,
     ready_since: Option<Timestamp>,
     /// See `RoutedReplica::is_canary`.
@@ -231,7 +231,7 @@ impl Backend {
         let is_first = self.first_answer.is_none_or(|first| first - sent_at > now - first);
         self.first_answer.get_or_insert(now);
         self.last_decline = None;
-        self.sent_while_new = self.sent_while_new.saturating_sub(1);
+        self.sent_while_new = 0;
         is_first
     }
 

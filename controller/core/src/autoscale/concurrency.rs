@@ -71,11 +71,10 @@ pub fn concurrent_requests(input: &ConcurrencyInput<'_>) -> ConcurrentRequests {
     let period = current_period(input, duration_us);
 
     let offered = period.offered_milli(duration_us);
-    let arrived_lately = input.history.during(LASTING).arrivals_milli;
-    let lasting = (input.history.working() * 1_000).saturating_sub(arrived_lately);
-    let by_age = offered.max(lasting).min(input.most_by_age() * 1_000);
+    let usual = period.offered_milli(usual_us);
     let open = (input.open() * 1_000).max(period.mean_milli(period.open_ms));
-    let serving = period.offered_milli(usual_us).max(by_age).min(open);
+    let by_age = offered.min(open).max(old_requests_milli(input, usual)).min(input.most_by_age() * 1_000);
+    let serving = usual.min(open).max(by_age);
 
     let backlog = backlog_milli(input, if input.has_limit { duration_us } else { usual_us }, serving);
     let unmeasured = if input.usual_us.is_none() { input.open().min(input.few()) } else { 0 };
@@ -86,7 +85,11 @@ pub fn concurrent_requests(input: &ConcurrencyInput<'_>) -> ConcurrentRequests {
         is_sudden: backlog >= serving.max(2_000 * u64::from(input.target)),
         period,
         duration: Millis(duration_us / 1_000),
-        text: describe(input, period, duration_us, backlog),
+        text: if input.usual_us.is_none() && count == unmeasured {
+            format!("the service time is not measured yet, so waiting requests get at most {FEW_REPLICAS} replicas")
+        } else {
+            describe(input, period, duration_us, (serving, backlog))
+        },
     }
 }
 
@@ -110,6 +113,17 @@ impl ConcurrencyInput<'_> {
         let with_free_replica = if self.is_answering { in_loaded_replicas + u64::from(self.target) } else { 0 };
         with_free_replica.max(self.few() + self.streaming)
     }
+}
+
+/// Returns the requests that have stayed in replicas, with room for the usual ones that are answered beside them.
+fn old_requests_milli(input: &ConcurrencyInput<'_>, usual_milli: u64) -> u64 {
+    let lately = input.history.during(LASTING);
+    let lasting_milli = input.history.least(LASTING, |sample| sample.working) * 1_000;
+    // Usual requests also overlap all the time, so only a far larger number shows old ones.
+    if lasting_milli > 2 * usual_milli && lately.ended_milli > 0 && lately.arrivals_milli > 0 {
+        return lasting_milli + usual_milli.max(1);
+    }
+    (input.history.working() * 1_000).saturating_sub(lately.arrivals_milli)
 }
 
 /// Returns a lower bound of the mean duration: the requests in replicas count as if they ended now.
@@ -175,17 +189,22 @@ fn backlog_milli(input: &ConcurrencyInput<'_>, duration_us: u64, serving_milli: 
     present.max(expected.min((input.held * 1_000).saturating_mul(input.held) / HELD_FOR_A_TREND))
 }
 
-fn describe(input: &ConcurrencyInput<'_>, period: PeriodLoad, duration_us: u64, backlog_milli: u64) -> String {
+fn describe(
+    input: &ConcurrencyInput<'_>,
+    period: PeriodLoad,
+    duration_us: u64,
+    (serving_milli, backlog_milli): (u64, u64),
+) -> String {
     let rate = decimal(period.per_second_milli(period.arrivals_milli));
     let mut text = match input.usual_us {
         Some(usual_us) if usual_us == duration_us => format!("{rate} per second x {} ms", decimal(duration_us)),
         _ => format!("{rate} per second x at least {} ms, by the age of the open requests", decimal(duration_us)),
     };
-    if backlog_milli >= 100 {
-        text += &format!(" + {} for the backlog", decimal(backlog_milli));
-    }
-    if input.usual_us.is_none() {
-        text += &format!("; the service time is not measured yet, so up to {FEW_REPLICAS} replicas start at once");
+    let old_milli = serving_milli.saturating_sub(period.offered_milli(duration_us));
+    for (milli, what) in [(old_milli, "that stay open"), (backlog_milli, "for the backlog")] {
+        if milli >= 100 {
+            text += &format!(" + {} {what}", decimal(milli));
+        }
     }
     text
 }

@@ -43,7 +43,7 @@ pub(super) fn read(
     };
     let requests = &mut status.requests;
     let in_flight = requests.in_flight(now, status.counts.in_flight);
-    let open = requests.sample(now, at_once);
+    let open = requests.sample(now, at_once, status.counts.measured > 0 && status.counts.just_started == 0);
     let demand = ScalingDemand {
         in_flight,
         held: requests.held,

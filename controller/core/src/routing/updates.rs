@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::autoscale::concurrency::LASTING;
 use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, ReplicaId};
@@ -105,7 +106,7 @@ pub(super) fn refresh_terms(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
     std::mem::replace(&mut table.canary_share, canary_share) != canary_share || !same
 }
 
-/// Returns how long requests are held. Unless the app sets the time, it covers twice the measured start, a stall, and the wait for room.
+/// Returns how long requests are held. Unless the app sets the time, it covers twice the measured start or duration, a stall, and the wait for room.
 pub fn hold_time(declared: HoldLimits, status: &AppStatus, limits: &Limits) -> Millis {
     let for_start = match status.start_time {
         _ if !declared.covers_start => Millis(0),
@@ -119,7 +120,10 @@ pub fn hold_time(declared: HoldLimits, status: &AppStatus, limits: &Limits) -> M
     let for_two_starts = for_start + status.start_time.unwrap_or_default();
     let longest = limits.unmeasured_start_hold.max(twice_with_margin(first_answer)).max(for_two_starts);
     let longer = if holds_longer { longest } else { Millis(0) };
-    declared.time.max(for_start).max(longer)
+    // A queued request gets its turn only when an earlier one has ended.
+    let duration = Millis(status.requests.duration_us(true).filter(|_| declared.covers_start).unwrap_or(0) / 1_000);
+    let for_turn = twice_with_margin(duration).min(limits.unmeasured_start_hold);
+    declared.time.max(for_start).max(longer).max(if duration >= LASTING { for_turn } else { Millis(0) })
 }
 
 /// The margin is for the wait for room and for the launch.

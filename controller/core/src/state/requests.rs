@@ -30,8 +30,10 @@ pub struct RequestCounts {
     /// Requests that the ingresses have refused so far.
     refused: u64,
     pub last_answer: Timestamp,
-    /// Since when replicas that have not answered yet have had requests.
-    in_new_replicas_since: Option<Timestamp>,
+    /// Since when replicas that have not answered yet have had requests, and whether their start was long over by then.
+    in_new_replicas: Option<(Timestamp, bool)>,
+    /// Such warm replicas have answered their first requests.
+    has_warm_first_answers: bool,
     /// Since when replicas have had requests and have answered none.
     unanswered_since: Option<Timestamp>,
     /// The held requests wait for a stall to end, for an image, or for room that is being freed. It lasts until the queue is empty, because a shorter
@@ -160,10 +162,11 @@ impl RequestCounts {
 
     /// Returns how long a request usually occupies a replica, in microseconds.
     ///
-    /// A replica's first answers may include its start. They count only if there are no others, and `trusts_first_answers`.
+    /// A replica's first answers may include its start. They count only if there are no others, and if `trusts_first_answers`
+    /// or they came from warm replicas.
     pub fn duration_us(&self, trusts_first_answers: bool) -> Option<u64> {
         let first_us = self.first_answer_time.estimate_us();
-        match self.service_us().or(first_us.filter(|_| trusts_first_answers)) {
+        match self.service_us().or(first_us.filter(|_| trusts_first_answers || self.has_warm_first_answers)) {
             Some(until_answer_us) => Some(until_answer_us.saturating_add(self.stream_time.mean_us())),
             None => Some(self.stream_time.mean_us()).filter(|stream_us| first_us.is_some_and(|us| *stream_us > us)),
         }
@@ -177,7 +180,7 @@ impl RequestCounts {
 
     /// Forgets the load so far, but not how long requests take.
     pub fn restart_history(&mut self, now: Timestamp) {
-        self.sample(now, 0);
+        self.sample(now, 0, false);
         self.history.restart();
         self.was_used = false;
     }
@@ -201,7 +204,7 @@ impl RequestCounts {
     /// Adds a sample to the history. Returns `None` if some ingress does not measure times, or none has subscribed.
     ///
     /// The replicas work on at most `at_once` of the requests that they have not answered.
-    pub fn sample(&mut self, now: Timestamp, at_once: u64) -> Option<OpenRequests> {
+    pub fn sample(&mut self, now: Timestamp, at_once: u64, are_replicas_warm: bool) -> Option<OpenRequests> {
         let (mut sample, mut open) = (self.reported, OpenRequests::default());
         for ingress in self.ingresses.values() {
             let (metered, forwarded) = (ingress.metered?, u64::from(ingress.forwarded?));
@@ -215,9 +218,13 @@ impl RequestCounts {
                 open.oldest_held = open.oldest_held.max(Millis(ingress.oldest_held.0.saturating_add(age.0)));
             }
         }
-        self.in_new_replicas_since = (open.in_new_replicas > 0).then(|| self.in_new_replicas_since.unwrap_or(now));
-        let is_loading =
-            self.in_new_replicas_since.is_some_and(|since| now - since < self.loading_time() + self.loading_time());
+        if open.in_new_replicas > 0 {
+            self.in_new_replicas.get_or_insert((now, are_replicas_warm));
+        } else if let Some((since, were_warm)) = self.in_new_replicas.take() {
+            self.has_warm_first_answers |= were_warm && self.last_answer > since;
+        }
+        let loading = self.loading_time();
+        let is_loading = self.in_new_replicas.is_some_and(|(since, _)| now - since < loading + loading);
         let in_loaded = open.forwarded.saturating_sub(if is_loading { open.in_new_replicas } else { 0 });
         sample.working = in_loaded.min(at_once.saturating_add(open.streaming));
         sample.open = open.forwarded + self.held;

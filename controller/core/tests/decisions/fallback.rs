@@ -86,7 +86,7 @@ fn only_the_replica_of_a_lost_node_is_replaced() {
 fn a_new_address_of_a_node_is_sent() {
     let mut cluster = cluster(1, 1);
     let subscriber = cluster.join("n2", resources(1, 1), BTreeMap::new());
-    cluster.forward(subscriber, cluster.app("web"), 1, 1);
+    cluster.forward(subscriber, cluster.app("web"), 1, Default::default());
     cluster.disconnect(FIRST);
     cluster.agents.get_mut(&FIRST).expect("it joined").facts.ingress = "moved:7071".to_owned();
     cluster.connect(FIRST);
@@ -123,7 +123,7 @@ fn a_replica_of_a_lost_node_stays_in_the_routes_until_it_is_given_up() {
             let (_, replicas) = &cluster.agents[&small].routes[&cluster.app("web")];
             BTreeSet::from_iter(replicas.values().map(|replica| replica.node))
         };
-        cluster.forward(small, cluster.app("web"), 1, 1);
+        cluster.forward(small, cluster.app("web"), 1, Default::default());
         cluster.agents.get_mut(&FIRST).expect("it joined").silent = true;
         cluster.run(Millis(20_000));
         assert_eq!([nodes_of(&replicas(&cluster, small)), subscribed(&cluster)], [[FIRST].into(), [FIRST].into()]);

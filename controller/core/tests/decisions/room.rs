@@ -273,7 +273,7 @@ fn requests_are_held_longer_while_the_image_is_pulled() {
         assert!(is_served(&mut cluster, web));
         cluster.run(Millis(10_000));
         cluster.agents.values_mut().for_each(|agent| (agent.start_takes, agent.pulls) = (Millis(20_000), pulls));
-        cluster.forward(NODE, web, 0, 0);
+        cluster.forward(NODE, web, 0, Default::default());
         cluster.hold(NODE, web, 1, 1);
         cluster.run(Millis(3_000));
         assert_eq!(cluster.agents[&NODE].routes[&web].0.terms.hold.time, expected);

@@ -31,20 +31,34 @@ fn wanted(cluster: &TestCluster) -> u32 {
     cluster.core.view().app(cluster.app("web")).expect("it is declared").wanted
 }
 
-#[test]
-fn a_stall_of_some_requests_adds_at_most_four_replicas_for_good() {
-    let (mut cluster, node, web) = cluster_with(spec(1));
+/// Each round, six requests arrive and five are answered, whatever the number of replicas. Returns the most replicas.
+fn fall_behind(cluster: &mut TestCluster, node: NodeId, answer_ms: impl Fn(u32) -> u64) -> u32 {
+    let web = cluster.app("web");
+    let mut answers = AnswerTimes::default();
     let mut most = 0;
-    // Each round, five requests are answered. After the first 20 rounds one more hangs, and waits at the ingress once the replicas are full.
     for round in 0..260_u32 {
-        let hanging = round.saturating_sub(20);
-        let in_replicas = hanging.min(4 * cluster.running(web).len() as u32);
-        cluster.forward(node, web, in_replicas, 5 * u64::from(round));
-        cluster.hold(node, web, hanging - in_replicas, if hanging > 0 { 6 } else { 5 });
+        let open = round.saturating_sub(20);
+        let in_replicas = open.min(4 * cluster.running(web).len() as u32);
+        answers.add(AnswerTimes { count: 5, total_ms: 5 * answer_ms(in_replicas) });
+        cluster.forward(node, web, in_replicas, RequestTotals { answers, ..RequestTotals::default() });
+        cluster.hold(node, web, open - in_replicas, if open > 0 { 6 } else { 5 });
         cluster.run(Millis(200));
-        most = most.max(wanted(&cluster));
+        most = most.max(wanted(cluster));
     }
-    assert_eq!((most, wanted(&cluster)), (8, 4), "one step is tried, and taken back");
+    most
+}
+
+#[test]
+fn a_stall_of_some_requests_doubles_the_few_replicas_once() {
+    let (mut cluster, node, _) = cluster_with(spec(1));
+    assert_eq!(fall_behind(&mut cluster, node, |_| 1), 8);
+}
+
+#[test]
+fn a_step_that_only_makes_all_answers_slower_is_taken_back() {
+    let (mut cluster, node, web) = cluster_with(spec(1));
+    let most = fall_behind(&mut cluster, node, |in_replicas| 1 + 40 * u64::from(in_replicas));
+    assert_eq!((most, wanted(&cluster)), (8, 4));
     let limited = cluster.core.view().app(web).and_then(|row| row.limited).expect("the app has reached a limit");
     assert!(limited.text.contains("so the limit is elsewhere"), "{limited:?}");
 }
@@ -63,7 +77,7 @@ fn a_new_leader_and_a_new_revision_know_how_long_requests_take() {
     ];
     for (what, totals, replicas) in cases {
         let (mut cluster, node, web) = cluster_with(spec(0));
-        cluster.set_totals(node, web, totals);
+        cluster.forward(node, web, 0, totals);
         cluster.elect_leader();
         cluster.run(Millis(5_000));
         cluster.request(apply(AppSpec { image_digest: format!("sha256:{:064x}", 2), ..spec(0) }));
@@ -77,10 +91,10 @@ fn a_new_leader_and_a_new_revision_know_how_long_requests_take() {
 #[test]
 fn a_new_policy_does_not_count_earlier_requests() {
     let (mut cluster, node, web) = cluster_with(AppSpec { scale: Scale::Fixed { replicas: 1 }, ..spec(1) });
-    cluster.set_totals(node, web, RequestTotals::default());
+    cluster.forward(node, web, 0, RequestTotals::default());
     cluster.hold(node, web, 0, 40);
     let answers = AnswerTimes { count: 40, total_ms: 200_000 };
-    cluster.set_totals(node, web, RequestTotals { open_ms: 200_000, answers, ..RequestTotals::default() });
+    cluster.forward(node, web, 0, RequestTotals { open_ms: 200_000, answers, ..RequestTotals::default() });
     cluster.run(Millis(10_000));
     cluster.request(apply(spec(1)));
     cluster.hold(node, web, 0, 1);

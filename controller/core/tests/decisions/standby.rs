@@ -356,7 +356,7 @@ fn requests_are_held_longer_while_room_is_freed_for_their_wake() {
         cluster.run(Millis(20_000));
         let shop = cluster.app("shop");
         let id = delay_wake(&mut cluster, shop, state);
-        cluster.forward(NODE, shop, 0, 0);
+        cluster.forward(NODE, shop, 0, Default::default());
         cluster.run(Millis(6_000));
         assert_eq!(cluster.agents[&NODE].routes[&shop].0.terms.hold.time, Millis(seconds * 1_000), "{state:?}");
         assert_eq!(cluster.running(shop), [id], "{state:?}");

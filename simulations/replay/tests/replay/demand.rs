@@ -172,11 +172,66 @@ fn requests_that_become_longer_at_the_same_rate_get_their_replicas() {
 /// One query blocks the database for half a minute, while ten requests a second keep arriving.
 #[test]
 fn a_stall_at_an_unchanged_rate_adds_only_a_few_replicas() {
-    for (start_ms, limit) in [(50, None), (50, Some(1)), (5_000, None)] {
+    for (start_ms, limit) in [(50, None), (50, Some(1)), (5_000, None), (5_000, Some(1))] {
         let load = load(&[every(100, 0..120_000, 5), burst(20_001, 1, 30_000)]);
         let run = Replayed::run(&one_at_a_time(start_ms, 1, limit), ReplayedLoad { is_serial: true, ..load });
         run.check("replicas in the stall", run.most_replicas(0..50_000).into(), 2..=12);
-        run.check("replicas for its backlog", run.most_replicas(ALWAYS).into(), 2..=24);
+        run.check("replicas for its backlog", run.most_replicas(ALWAYS).into(), 2..=30);
         run.check("longest wait at last", run.longest_wait_ms(60_000..u64::MAX), 0..=100);
     }
+}
+
+#[test]
+fn quick_requests_keep_a_replica_beside_long_ones() {
+    for start_ms in [100, 5_000] {
+        let load = load(&[every(330, 0..200_000, 20), burst(20_001, 5, 170_000)]);
+        let run = Replayed::run(&one_at_a_time(start_ms, 1, Some(1)), load);
+        run.check("longest wait", run.longest_wait_ms(45_000..u64::MAX), 0..=100);
+        run.check("replicas", run.most_replicas(100_000..190_000).into(), 6..=9);
+    }
+}
+
+#[test]
+fn long_requests_among_quick_ones_are_not_taken_for_a_slow_database() {
+    for (start_ms, limit) in [(100, None), (5_000, None), (5_000, Some(1))] {
+        let load = load(&[every(250, 0..300_000, 20), every(2_000, 20_100..300_000, 30_000)]);
+        let run = Replayed::run(&one_at_a_time(start_ms, 1, limit), load);
+        let late = run.waits_ms(150_000..u64::MAX).iter().filter(|wait| **wait > 1_000).count();
+        run.check("late requests at last", late as u64, 0..=20);
+    }
+}
+
+/// Forty clients send their next request when the previous one is answered, and no request waits inside a replica.
+#[test]
+fn concurrent_requests_without_a_limit_get_replicas_for_their_target() {
+    let mut app = one_at_a_time(50, 1, None);
+    app.threads = 1_000;
+    let rounds: Vec<_> = (0..6).map(|round| burst(round * 501, 40, 500)).collect();
+    let run = Replayed::run(&app, load(&rounds));
+    run.check("replicas", run.most_replicas(ALWAYS).into(), 36..=44);
+}
+
+#[test]
+fn the_first_answers_of_a_warm_replica_give_the_duration() {
+    let mut app = one_at_a_time(100, 1, None);
+    app.threads = 1_000;
+    let run = Replayed::run(&app, load(&[burst(0, 1, 1_000), burst(1_100, 16, 1_000)]));
+    run.check("replicas", run.most_replicas(ALWAYS).into(), 8..=17);
+}
+
+#[test]
+fn at_max_long_requests_are_queued_until_their_turn() {
+    let mut app = one_at_a_time(2_000, 0, Some(1));
+    let Scale::Auto(bounds) = &mut app.spec.scale else { panic!("the app has a policy") };
+    bounds.max = 3;
+    let run = Replayed::run(&app, load(&[burst(0, 1, 15_000), burst(100_000, 9, 15_000)]));
+    run.check("longest wait", run.longest_wait_ms(ALWAYS), 30_000..=33_000);
+}
+
+#[test]
+fn without_a_limit_longer_requests_do_not_wait_for_the_test_of_growth() {
+    let load = load(&[every(1_333, 0..40_000, 1_000), every(1_333, 40_000..200_000, 15_000)]);
+    let run = Replayed::run(&one_at_a_time(10_000, 1, None), load);
+    run.check("replicas after two durations", run.most_replicas(0..75_000).into(), 8..=12);
+    run.check("longest wait at last", run.longest_wait_ms(140_000..u64::MAX), 0..=1_000);
 }

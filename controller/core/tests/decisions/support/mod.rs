@@ -18,7 +18,7 @@ use bellows_core::state::certificates::PublishedCertificates;
 use bellows_core::state::metrics::MetricAssignment;
 use bellows_core::task::{HttpChallenge, Task, TaskId};
 use bellows_core::{Config, Core, Rules};
-use bellows_types::request_totals::{AnswerTimes, MeteredRequests, RequestTotals};
+use bellows_types::request_totals::{MeteredRequests, RequestTotals};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Millis, Resources};
 
@@ -310,17 +310,10 @@ impl TestCluster {
         self.change_traffic(node, app, |counts| (counts.held, counts.arrivals) = (held, counts.arrivals + arrivals));
     }
 
-    /// Sets the requests of a node's ingress that are in replicas, and how many others were answered so far, each in a millisecond.
-    pub fn forward(&mut self, node: NodeId, app: AppId, requests: u32, answered: u64) {
-        let mut metered = MeteredRequests::default();
-        metered.totals.answers = AnswerTimes { count: answered, total_ms: answered };
-        self.change_traffic(node, app, |counts| (counts.forwarded, counts.metered) = (Some(requests), Some(metered)));
-    }
-
-    /// Sets the totals of a node's ingress.
-    pub fn set_totals(&mut self, node: NodeId, app: AppId, totals: RequestTotals) {
+    /// Sets the requests of a node's ingress that are in replicas, and its totals.
+    pub fn forward(&mut self, node: NodeId, app: AppId, requests: u32, totals: RequestTotals) {
         let metered = MeteredRequests { totals, ..MeteredRequests::default() };
-        self.change_traffic(node, app, |counts| (counts.forwarded, counts.metered) = (Some(0), Some(metered)));
+        self.change_traffic(node, app, |counts| (counts.forwarded, counts.metered) = (Some(requests), Some(metered)));
     }
 
     /// The ingress refuses requests that waited too long.
