@@ -115,13 +115,13 @@ impl ConcurrencyInput<'_> {
     }
 }
 
-/// Returns the requests that have stayed in replicas, with room for the usual ones that are answered beside them.
+/// Returns the requests that have stayed in replicas, and one more if others are answered beside them.
 fn old_requests_milli(input: &ConcurrencyInput<'_>, usual_milli: u64) -> u64 {
     let lately = input.history.during(LASTING);
     let lasting_milli = input.history.least(LASTING, |sample| sample.working) * 1_000;
     // Usual requests also overlap all the time, so only a far larger number shows old ones.
     if lasting_milli > 2 * usual_milli && lately.ended_milli > 0 && lately.arrivals_milli > 0 {
-        return lasting_milli + usual_milli.max(1);
+        return lasting_milli + 1_000;
     }
     (input.history.working() * 1_000).saturating_sub(lately.arrivals_milli)
 }
