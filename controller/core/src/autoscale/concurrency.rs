@@ -20,7 +20,7 @@ pub const SHORTEST_PERIOD: Millis = Millis(250);
 /// Requests that stay open for this long are not a short peak.
 pub const LASTING: Millis = Millis(2_000);
 /// A count that differs from the expected one by this many standard deviations is not chance.
-const DEVIATIONS: u64 = 4;
+const DEVIATIONS: u64 = 3;
 /// A burst that is shorter than this part of a start is over before a replica could help.
 const START_PARTS: u64 = 16;
 /// A queue is worked off within this part of a start.
