@@ -27,8 +27,8 @@ const START_PARTS: u64 = 16;
 const BACKLOG_PARTS: u64 = 3;
 /// A mean duration is trusted when this many requests have ended for each one that is still in a replica.
 const ENDED_PER_OPEN: u64 = 8;
-/// With fewer held requests, the expected backlog is less than their number.
-const HELD_FOR_A_TREND: u64 = 8;
+/// So many requests show no trend yet.
+const FEW_REQUESTS: u64 = 8;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ConcurrencyInput<'a> {
@@ -153,11 +153,14 @@ fn current_period(input: &ConcurrencyInput<'_>, duration_us: u64) -> PeriodLoad 
     let for_start = Millis(input.start_time.0 / START_PARTS).min(input.period);
     let shortest = SHORTEST_PERIOD.max(for_start).max(Millis(duration_us / 1_000));
     let mut length = input.period.min(input.history.age()).max(shortest);
-    let mut chosen = input.history.during(length);
+    let longest = input.history.during(length);
+    let mut chosen = longest;
     while length > shortest {
         length = Millis(length.0 / 2).max(shortest);
         let shorter = input.history.during(length);
-        let expected = chosen.arrivals_milli * length.0 / chosen.length.0;
+        // A few requests give no rate to compare with, and may be the burst itself.
+        let usual = if chosen.arrivals_milli <= FEW_REQUESTS * 1_000 { longest } else { chosen };
+        let expected = usual.arrivals_milli * length.0 / usual.length.0;
         // The variance of independent arrivals equals their expected number.
         if shorter.arrivals_milli.abs_diff(expected) > DEVIATIONS * (expected * 1_000).isqrt() + 1_000 {
             chosen = shorter;
@@ -186,7 +189,7 @@ fn backlog_milli(input: &ConcurrencyInput<'_>, duration_us: u64, serving_milli: 
     let durations_milli = (start.0.saturating_mul(1_000_000) / duration_us.max(1)).saturating_sub(1_000);
     let expected = excess * durations_milli.min(BACKLOG_PARTS * 1_000) / 1_000;
     // A few requests in quick succession may be chance.
-    present.max(expected.min((input.held * 1_000).saturating_mul(input.held) / HELD_FOR_A_TREND))
+    present.max(expected.min((input.held * 1_000).saturating_mul(input.held) / FEW_REQUESTS))
 }
 
 fn describe(

@@ -215,8 +215,8 @@ fn concurrent_requests_without_a_limit_get_replicas_for_their_target() {
 fn the_first_answers_of_a_warm_replica_give_the_duration() {
     let mut app = one_at_a_time(100, 1, None);
     app.threads = 1_000;
-    let run = Replayed::run(&app, load(&[burst(0, 1, 1_000), burst(1_100, 16, 1_000)]));
-    run.check("replicas", run.most_replicas(ALWAYS).into(), 8..=17);
+    let run = Replayed::run(&app, load(&[burst(0, 2, 1_000), burst(1_200, 6, 1_000)]));
+    run.check("replicas", run.most_replicas(ALWAYS).into(), 6..=7);
 }
 
 #[test]
