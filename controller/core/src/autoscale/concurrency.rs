@@ -94,7 +94,7 @@ pub fn concurrent_requests(input: &ConcurrencyInput<'_>) -> ConcurrentRequests {
 }
 
 impl ConcurrencyInput<'_> {
-    fn open(&self) -> u64 {
+    pub(super) fn open(&self) -> u64 {
         self.in_flight + self.held
     }
 

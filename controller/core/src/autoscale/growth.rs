@@ -100,7 +100,7 @@ impl GrowthInput<'_> {
     /// Includes the requests that wait inside replicas, and does not fall for a short dip.
     fn needed(&self) -> u32 {
         let lately = self.load.history.during(LASTING);
-        let open = (self.load.in_flight + self.load.held).max(lately.mean_milli(lately.open_ms).div_ceil(1_000));
+        let open = self.load.open().max(lately.mean_milli(lately.open_ms).div_ceil(1_000));
         self.required.max(replicas_for(open, self.load.target))
     }
 
@@ -135,7 +135,7 @@ impl GrowthInput<'_> {
         // In a stall, the usual arrivals pile up. They may also have ceased.
         let lately = self.load.history.during(Millis(self.silence.0 / 2));
         let usual_rate = best.per_second_milli.min(2 * lately.per_second_milli(lately.arrivals_milli));
-        let burst = (self.load.in_flight + self.load.held).saturating_sub(usual_rate * self.silence.0 / 1_000_000);
+        let burst = self.load.open().saturating_sub(usual_rate * self.silence.0 / 1_000_000);
         most.max(self.required.min(replicas_for(burst, self.load.target).saturating_add(1)))
     }
 
