@@ -1,67 +1,37 @@
 //! The ingress of a node: forwards requests to the node's replicas, and to the ingresses of other nodes for theirs.
 //!
 //! [`bellows_agent_core::traffic`] decides where a request goes; this crate does the I/O. It runs one event loop for each core, with its own
-//! listeners and connections. The threads share one short lock for each request, in `app`.
+//! listeners and connections. The threads share one short lock for each request, in `apps::app`.
 //!
-//! Reading order: `state` and `worker` (what threads share, and what each has), `stream` and `buffer` (connections), `app` and `permit`
-//! (admission of requests), `http1` (the path of most requests), `http2` (translates to and from it), `link` (other nodes), `tcp`,
-//! `calls` and `dns` (between apps), `handover` (after an upgrade).
+//! Reading order: `threads` (what they share, and what each has), `connections`, `apps` (admission of requests), `http1`
+//! (the path of most requests), `http2` (translates to and from it), `link` (other nodes), `calls` (between apps),
+//! `handover` (after an upgrade).
 //!
 //! [`Ingress`] runs in a process of its own that outlives the agent: see [`process`], [`protocol`] and `sandbox`.
 //!
 //! Only this ingress connects to the replicas of its node, through sockets in their network namespaces ([`Dialer`]). Its request counts are
 //! therefore exact.
 
-mod accept;
-mod access_log;
-mod app;
-mod app_port;
-mod app_state;
-mod backend_address;
-mod buffer;
-mod callers;
+mod apps;
 mod calls;
 mod clock;
 mod config;
-mod date;
-mod deadline;
-mod demand;
-mod dialer;
-mod dns;
-mod error_response;
+mod connections;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod handover;
-mod health;
 mod http1;
 mod http2;
-mod https;
 pub mod hyper_baseline;
-mod keepalive;
 mod link;
-mod listeners;
-mod local_replicas;
-mod permit;
-mod ports;
 pub mod process;
 pub mod protocol;
-mod proxy_protocol;
-mod remote;
 mod resolver;
-mod routes;
+mod responses;
 mod sandbox;
-mod state;
-mod statistics;
-mod sticky;
-mod stream;
-mod tcp;
-mod thread_balance;
+mod threads;
 mod tls;
 mod trusted_proxies;
-mod tunnel;
-mod wake;
-mod warning_limit;
-mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -77,18 +47,18 @@ use bellows_proto::node::{AcmeChallenge, AppStatistics, RouteCertificate};
 use bellows_runtime::CallSockets;
 use tokio::sync::watch;
 
-pub use callers::CallerIdentity;
+pub use apps::dialer::Dialer;
+pub use calls::callers::CallerIdentity;
 pub use config::{IngressConfig, IngressError, Timeouts};
-pub use dialer::Dialer;
+pub use connections::ports::{ListenerRole, check_available, open_listeners};
 pub use handover::{DirectRequestWatch, DirectRequests};
 pub use link::{LinkCheckError, LinkChecker, LinkError, LinkIdentity};
-pub use ports::{ListenerRole, check_available, open_listeners};
 pub use tls::{CertificateFolder, CertificatePem, TlsConfig, TlsError};
 pub use trusted_proxies::{ProxyRange, ProxyRangeError, TrustedProxies};
 
 use http1::upstream::{ConnectionCounts, ConnectionPool};
-use state::IngressState;
-use worker::IngressWorker;
+use threads::state::IngressState;
+use threads::worker::IngressWorker;
 
 /// A running ingress. Dropping it stops it.
 pub struct Ingress {
@@ -286,8 +256,9 @@ impl Ingress {
         stream: std::net::TcpStream,
     ) -> std::io::Result<()> {
         stream.set_nonblocking(true)?;
-        let entry = callers::EntryPoint::Call(Arc::new(callers::AppCall::without_replica(caller, address, port)));
-        self.state.callers.add_connection(callers::AcceptedConnection {
+        let entry =
+            calls::callers::EntryPoint::Call(Arc::new(calls::callers::AppCall::without_replica(caller, address, port)));
+        self.state.callers.add_connection(calls::callers::AcceptedConnection {
             client: stream.peer_addr()?.ip(),
             stream,
             entry,

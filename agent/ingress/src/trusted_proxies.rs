@@ -9,11 +9,12 @@ use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::callers::EntryPoint;
 use super::config::Timeouts;
 use super::http1::forwarded::SenderTrust;
-use super::proxy_protocol::{self, ConnectionStart, MAX_PROXY_HEADER, ProxiedClient};
-use super::warning_limit::WarningLimit;
+use crate::calls::callers::EntryPoint;
+use crate::connections::proxy_protocol;
+use crate::connections::proxy_protocol::{ConnectionStart, MAX_PROXY_HEADER, ProxiedClient};
+use crate::connections::warning_limit::WarningLimit;
 
 /// The load balancers in front of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

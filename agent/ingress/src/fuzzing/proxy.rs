@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use ppp::{HeaderResult, v1, v2};
 
-use crate::proxy_protocol::{self, ConnectionStart, MAX_PROXY_HEADER, ProxiedClient};
+use crate::connections::proxy_protocol;
+use crate::connections::proxy_protocol::{ConnectionStart, MAX_PROXY_HEADER, ProxiedClient};
 
 /// Takes the first bytes of a connection.
 pub fn proxy_header(input: &[u8]) -> usize {

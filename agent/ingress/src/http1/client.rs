@@ -7,23 +7,23 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use crate::permit::NoWakeRequest;
+use crate::apps::permit::NoWakeRequest;
 use bellows_agent_core::traffic::route_table::HttpsPolicy;
 
 use super::exchange::{Exchange, ExchangeResult, HALF_CLOSE_WITHIN};
 use super::framing::BodyFraming;
 use super::request::{ClientInfo, InvalidRequest, MAX_HEADER_SIZE, MethodKind, RequestHeader};
-use crate::access_log::{LoggedRequest, RequestLine};
-use crate::app::{AdmissionResult, AppIngress};
-use crate::buffer::PooledBuffer;
-use crate::callers::EntryPoint;
-use crate::error_response::ErrorResponse;
+use crate::apps::access_log::{LoggedRequest, RequestLine};
+use crate::apps::app::{AdmissionResult, AppIngress};
+use crate::apps::permit::{HeldRequest, RequestPermit};
+use crate::apps::sticky::RequestIdentity;
+use crate::calls::callers::EntryPoint;
+use crate::connections::buffer::PooledBuffer;
+use crate::connections::stream::{ByteStream, receive, send};
 use crate::http2;
-use crate::https::RoutedRequest;
-use crate::permit::{HeldRequest, RequestPermit};
-use crate::sticky::RequestIdentity;
-use crate::stream::{ByteStream, receive, send};
-use crate::worker::IngressWorker;
+use crate::responses::error_response::ErrorResponse;
+use crate::responses::https::RoutedRequest;
+use crate::threads::worker::IngressWorker;
 
 /// A call between apps that has passed more proxies is taken for a loop.
 const MAX_HOPS: usize = 32;

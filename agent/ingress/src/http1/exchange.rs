@@ -16,15 +16,15 @@ use super::request::{InvalidRequest, RequestHeader};
 use super::response::ResponseContext;
 use super::upstream::ReplicaPort;
 use super::upstream_stream::UpstreamStream;
-use crate::app::BackendAddress;
-use crate::app_port::AppPort;
-use crate::buffer::PooledBuffer;
+use crate::apps::app::BackendAddress;
+use crate::apps::app_port::AppPort;
+use crate::apps::permit::RequestPermit;
+use crate::apps::sticky::{RequestIdentity, SessionCookie};
 use crate::config::ExchangeTimeouts;
-use crate::error_response::ErrorResponse;
-use crate::permit::RequestPermit;
-use crate::sticky::{RequestIdentity, SessionCookie};
-use crate::stream::{ByteStream, receive, send};
-use crate::tunnel::tunnel;
+use crate::connections::buffer::PooledBuffer;
+use crate::connections::stream::{ByteStream, receive, send};
+use crate::connections::tunnel::tunnel;
+use crate::responses::error_response::ErrorResponse;
 
 /// Time that a client has in addition to the replica's, to read a response or to send a body.
 const CLIENT_EXTRA_TIME: Duration = Duration::from_secs(60);
@@ -147,7 +147,7 @@ impl<'c, S: ByteStream> Exchange<'c, S> {
                 // The whole body is still in the buffer, and the next attempt takes it again.
                 self.body = self.request.body;
                 self.body_allowance = self.max_body;
-                self.connection.update_logged(crate::access_log::LoggedRequest::taken_back);
+                self.connection.update_logged(crate::apps::access_log::LoggedRequest::taken_back);
                 ExchangeResult::Declined(permit, DeclineReason::Unreachable)
             }
             Err(ExchangeError::Client(response)) => ExchangeResult::Failed(response),

@@ -10,12 +10,12 @@ use super::framing::BodyFraming;
 use super::grpc_status::{GrpcTrailers, result_in};
 use super::response::{InvalidResponse, ResponseContext, ResponseHeader};
 use super::upstream_stream::UpstreamStream;
-use crate::buffer::PooledBuffer;
+use crate::apps::permit::RequestPermit;
+use crate::apps::sticky::SessionCookie;
 use crate::config::ExchangeTimeouts;
-use crate::error_response::ErrorResponse;
-use crate::permit::RequestPermit;
-use crate::sticky::SessionCookie;
-use crate::stream::{ByteStream, receive, send};
+use crate::connections::buffer::PooledBuffer;
+use crate::connections::stream::{ByteStream, receive, send};
+use crate::responses::error_response::ErrorResponse;
 
 /// A response that was forwarded completely.
 pub(super) struct ForwardedResponse {

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::IpAddr;
 
 use super::request::{ClientInfo, is_valid_host};
-use crate::callers::CallerIdentity;
+use crate::calls::callers::CallerIdentity;
 
 /// Which of these fields the ingress accepts from the sender of a request. It always keeps `X-Forwarded-For`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use std::ops::Range;
 use super::forwarded::{ForwardedFields, SenderTrust, is_forwarded_field};
 use super::framing::BodyFraming;
 use super::hop_by_hop::{ConnectionOptions, is_hop_by_hop};
-use crate::callers::CallerIdentity;
+use crate::calls::callers::CallerIdentity;
 
 /// Largest header of a request or response.
 pub(crate) const MAX_HEADER_SIZE: usize = 32 << 10;

@@ -5,7 +5,7 @@ use std::mem::MaybeUninit;
 use super::framing::BodyFraming;
 use super::hop_by_hop::{ConnectionOptions, is_hop_by_hop};
 use super::request::{MAX_HEADER_SIZE, MethodKind, parse_number};
-use crate::date::write_date;
+use crate::responses::date::write_date;
 
 const MAX_FIELDS: usize = 128;
 

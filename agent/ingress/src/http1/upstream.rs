@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use bellows_agent_core::ReplicaId;
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::dialer::Dialer;
-use crate::keepalive::enable_keepalive;
-use crate::stream::{ByteStream, Socket};
+use crate::apps::dialer::Dialer;
+use crate::connections::keepalive::enable_keepalive;
+use crate::connections::stream::{ByteStream, Socket};
 
 /// Shorter than the idle timeout of any common server, so that a connection is rarely closed while it is being reused.
 const MAX_IDLE: Duration = Duration::from_secs(1);

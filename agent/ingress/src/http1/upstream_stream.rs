@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use super::upstream::UpstreamConnection;
-use crate::deadline::Expiring;
+use crate::connections::deadline::Expiring;
+use crate::connections::stream::ByteStream;
 use crate::http2::UpstreamH2Stream;
 use crate::link::{EndMarker, LinkStream};
-use crate::stream::ByteStream;
 
 pub(crate) enum UpstreamStream {
     /// A local replica that speaks HTTP/1.1.

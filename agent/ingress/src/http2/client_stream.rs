@@ -12,8 +12,9 @@ use http::Request;
 
 use super::body::{H1ToH2Body, H2ToH1Body, poll_each};
 use super::header::{self, ParsedHeader};
-use crate::deadline::{self, CloseMode, Deadline, Expiring};
-use crate::stream::ByteStream;
+use crate::connections::deadline;
+use crate::connections::deadline::{CloseMode, Deadline, Expiring};
+use crate::connections::stream::ByteStream;
 
 /// Largest response header. Those of apps are smaller, because the ingress limits and rewrites them.
 const MAX_RESPONSE_HEADER: usize = 64 << 10;

@@ -12,10 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::client_stream::ClientH2Stream;
 use super::{CONNECTION_WINDOW, MAX_HEADER_LIST, MAX_STREAMS, SEND_BUFFER, STREAM_WINDOW};
-use crate::callers::EntryPoint;
+use crate::calls::callers::EntryPoint;
 use crate::http1::client::ClientConnection;
 use crate::http1::request::ClientInfo;
-use crate::worker::IngressWorker;
+use crate::threads::worker::IngressWorker;
 
 /// Reset streams that are remembered, because their peer may still send frames for them.
 const MAX_RESET_STREAMS: usize = 64;

@@ -12,8 +12,9 @@ use h2::{Reason, RecvStream};
 use super::body::{H1ToH2Body, H2ToH1Body, poll_each};
 use super::header::{self, ClientVersion, ParsedHeader};
 use super::pool::StreamSlot;
-use crate::deadline::{self, CloseMode, Deadline, Expiring};
-use crate::stream::ByteStream;
+use crate::connections::deadline;
+use crate::connections::deadline::{CloseMode, Deadline, Expiring};
+use crate::connections::stream::ByteStream;
 
 pub(crate) struct UpstreamH2Stream {
     request: RefCell<RequestState>,

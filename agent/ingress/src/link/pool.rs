@@ -22,8 +22,8 @@ use super::tls::{LinkTls, to_owned};
 use super::{
     APP, CAPACITY, CONNECT_TIMEOUT, HTTP2, IN_FLIGHT, LINK_WINDOW, MAX_STREAM_ERRORS, PORT, REPLICA, STREAM_WINDOW,
 };
-use crate::app_port::AppPort;
-use crate::keepalive::enable_keepalive;
+use crate::apps::app_port::AppPort;
+use crate::connections::keepalive::enable_keepalive;
 
 /// A thread's links to other ingresses, by their address.
 #[derive(Default)]

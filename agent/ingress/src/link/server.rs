@@ -20,14 +20,14 @@ use super::{
     APP, CAPACITY, CONNECT_TIMEOUT, HTTP2, IN_FLIGHT, LINK_WINDOW, MAX_STREAM_ERRORS, MAX_STREAMS, PORT, REPLICA,
     STREAM_WINDOW,
 };
-use crate::app::BackendAddress;
-use crate::buffer::PooledBuffer;
+use crate::apps::app::BackendAddress;
+use crate::apps::permit::RequestPermit;
+use crate::connections::buffer::PooledBuffer;
+use crate::connections::tunnel::tunnel;
 use crate::http1::upstream::ReplicaPort;
 use crate::http1::upstream_stream::UpstreamStream;
-use crate::permit::RequestPermit;
-use crate::thread_balance::ConnectionGuard;
-use crate::tunnel::tunnel;
-use crate::worker::IngressWorker;
+use crate::threads::thread_balance::ConnectionGuard;
+use crate::threads::worker::IngressWorker;
 
 /// Serves a link from another ingress in a task of its own.
 pub(crate) fn serve(worker: Rc<IngressWorker>, stream: TcpStream) {

@@ -9,9 +9,10 @@ use bytes::{Buf, Bytes};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::deadline::{self, CloseMode, Deadline, Expiring};
+use crate::connections::deadline;
+use crate::connections::deadline::{CloseMode, Deadline, Expiring};
+use crate::connections::stream::ByteStream;
 use crate::http2::poll_capacity;
-use crate::stream::ByteStream;
 
 pub(crate) struct LinkStream {
     send: RefCell<SendStream<Bytes>>,

@@ -10,7 +10,7 @@ use bellows_agent_core::AppId;
 use bellows_types::NodeId;
 
 use super::LinkStream;
-use crate::deadline::{CloseMode, Expiring};
+use crate::connections::deadline::{CloseMode, Expiring};
 
 /// A thread's streams to remote replicas with volumes.
 #[derive(Default)]

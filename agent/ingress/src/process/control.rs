@@ -16,8 +16,8 @@ use bellows_types::wire::{InvalidField, convert_each, convert_required, port_num
 use super::agent_link::AgentLink;
 use super::networks::{AttemptNetwork, ContainerNetworks};
 use super::succession::{Predecessors, report_to_successor};
-use crate::callers::CallerIdentity;
-use crate::ports::ListenerRole;
+use crate::calls::callers::CallerIdentity;
+use crate::connections::ports::ListenerRole;
 use crate::protocol::{
     WireRoutes, backend_update, call_sockets, endpoint_from_wire, listener_from_wire, listener_to_wire,
     resolver_from_wire, routed_app,

@@ -248,7 +248,7 @@ fn accept(agents: &UnixListener) -> io::Result<std::os::unix::net::UnixStream> {
     loop {
         match agents.accept() {
             Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) => {
-                std::thread::park_timeout(crate::listeners::ACCEPT_RETRY_DELAY);
+                std::thread::park_timeout(crate::threads::listeners::ACCEPT_RETRY_DELAY);
             }
             accepted => return accepted.map(|(socket, _)| socket),
         }

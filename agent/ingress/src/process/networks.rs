@@ -11,7 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::SendFlags;
 
 use super::socket_helper::{MAX_BATCH, SocketHelper};
-use crate::dialer::Dialer;
+use crate::apps::dialer::Dialer;
 
 #[derive(Debug)]
 pub(super) struct ContainerNetworks {

@@ -16,7 +16,7 @@ use rustix::net::{
 const HEADER_BYTES: usize = 8;
 /// Twice what a leader may send to an agent.
 const MAX_MESSAGE_BYTES: usize = 128 << 20;
-const MAX_DESCRIPTORS: usize = crate::ports::MAX_SOCKETS;
+const MAX_DESCRIPTORS: usize = crate::connections::ports::MAX_SOCKETS;
 
 /// Several threads may send, and one may receive.
 #[derive(Debug)]

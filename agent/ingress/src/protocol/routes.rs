@@ -14,7 +14,7 @@ use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_requi
 use bellows_types::{NodeId, Permille, VolumeGeneration};
 
 use crate::config::IngressConfig;
-use crate::https::CHALLENGE_PATH;
+use crate::responses::https::CHALLENGE_PATH;
 
 fn https_policy(route: &types::Route) -> HttpsPolicy {
     match route.certificate.as_ref().map(|certificate| &certificate.source) {

@@ -6,7 +6,7 @@ use bellows_proto::ingress::{Listener, ListenerKind};
 use bellows_runtime::CallSockets;
 use bellows_types::wire::{InvalidField, port_number};
 
-use crate::ports::ListenerRole;
+use crate::connections::ports::ListenerRole;
 
 pub fn listener_to_wire(role: ListenerRole) -> Listener {
     let (kind, port) = match role {

@@ -10,8 +10,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::deadline::{self, CloseMode, Deadline, Expiring};
-use crate::stream::ByteStream;
+use crate::connections::deadline;
+use crate::connections::deadline::{CloseMode, Deadline, Expiring};
+use crate::connections::stream::ByteStream;
 
 pub(crate) struct TlsConnection {
     stream: RefCell<TlsStream<TcpStream>>,

@@ -18,7 +18,7 @@ pub(super) use connection::TlsConnection;
 pub use folder::{CertificateFolder, TlsConfig};
 use store::{CertificateStore, PortResolver};
 
-use crate::routes::RouteLog;
+use crate::threads::routes::RouteLog;
 
 pub(super) struct Tls {
     /// Without certificates and protocols, which [`Self::acceptor`] adds.

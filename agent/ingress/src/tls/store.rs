@@ -9,7 +9,7 @@ use rustls::sign::CertifiedKey;
 
 use super::certificate::{Certificate, CertificatePem};
 use super::route_certificates::RouteCertificateStore;
-use crate::routes::RouteLog;
+use crate::threads::routes::RouteLog;
 
 #[derive(Debug, Default)]
 pub(crate) struct CertificateStore {

@@ -31,7 +31,7 @@ pub(crate) struct RequestPermit {
 }
 
 impl RequestPermit {
-    pub(super) fn new(app: Arc<AppIngress>, address: BackendAddress, request: Option<TrackedRequest>) -> Self {
+    pub(crate) fn new(app: Arc<AppIngress>, address: BackendAddress, request: Option<TrackedRequest>) -> Self {
         let (sent_at, has_response) = (app.clock.now(), Cell::new(false));
         let ahead = Cell::new(request.as_ref().map_or(0, |request| request.ahead));
         Self {
@@ -49,7 +49,7 @@ impl RequestPermit {
         }
     }
 
-    pub(super) fn without_wake(app: Arc<AppIngress>, address: BackendAddress, request: NoWakeRequest) -> Self {
+    pub(crate) fn without_wake(app: Arc<AppIngress>, address: BackendAddress, request: NoWakeRequest) -> Self {
         let mut permit = Self::new(app, address, None);
         permit.no_wake = Some(Box::new(request));
         permit
@@ -166,8 +166,8 @@ impl Drop for RequestPermit {
 #[derive(Clone)]
 pub(crate) struct NoWakeRequest {
     /// What it would occupy while it is held.
-    pub(super) bytes: usize,
-    pub(super) declined: Vec<ReplicaId>,
+    pub(crate) bytes: usize,
+    pub(crate) declined: Vec<ReplicaId>,
 }
 
 impl NoWakeRequest {
@@ -177,10 +177,10 @@ impl NoWakeRequest {
 }
 
 /// Where a held request goes.
-pub(super) struct Forwarded {
-    pub(super) address: BackendAddress,
+pub(crate) struct Forwarded {
+    pub(crate) address: BackendAddress,
     /// See `TrackedRequest::ahead`.
-    pub(super) ahead: u32,
+    pub(crate) ahead: u32,
 }
 
 /// A request in the app's queue. Dropping it removes it from the queue.
@@ -192,7 +192,7 @@ pub(crate) struct HeldRequest {
 }
 
 impl HeldRequest {
-    pub(super) fn new(
+    pub(crate) fn new(
         app: Arc<AppIngress>,
         request: TrackedRequest,
         receiver: oneshot::Receiver<Result<Forwarded, Unavailable>>,

@@ -7,21 +7,21 @@ use bellows_agent_core::AppId;
 use bellows_agent_core::traffic::{NodeHealth, RouteChange};
 use tokio::sync::watch;
 
-use super::app::AppIngress;
-use super::callers::Callers;
-use super::clock::IngressClock;
-use super::config::{IngressConfig, IngressError, Timeouts};
-use super::demand::DemandNotifier;
-use super::handover::{DirectRequestWatch, Handover};
-use super::https::HttpsResponder;
-use super::link::LinkTls;
 use super::listeners::Listeners;
-use super::local_replicas::LocalReplicas;
-use super::resolver::OutsideResolver;
 use super::routes::RouteLog;
 use super::thread_balance::ThreadBalance;
-use super::tls::Tls;
-use super::trusted_proxies::TrustedProxies;
+use crate::apps::app::AppIngress;
+use crate::apps::demand::DemandNotifier;
+use crate::apps::local_replicas::LocalReplicas;
+use crate::calls::callers::Callers;
+use crate::clock::IngressClock;
+use crate::config::{IngressConfig, IngressError, Timeouts};
+use crate::handover::{DirectRequestWatch, Handover};
+use crate::link::LinkTls;
+use crate::resolver::OutsideResolver;
+use crate::responses::https::HttpsResponder;
+use crate::tls::Tls;
+use crate::trusted_proxies::TrustedProxies;
 
 pub(crate) struct IngressState {
     pub(crate) threads: usize,
@@ -42,7 +42,7 @@ pub(crate) struct IngressState {
     pub(crate) local_replicas: LocalReplicas,
     pub(crate) callers: Callers,
     pub(crate) resolver: OutsideResolver,
-    pub(crate) access_log: Arc<super::access_log::AccessLog>,
+    pub(crate) access_log: Arc<crate::apps::access_log::AccessLog>,
     pub(crate) health: Mutex<NodeHealth>,
     apps: Mutex<BTreeMap<AppId, Arc<AppIngress>>>,
     /// Set while `apps` is locked.

@@ -10,9 +10,9 @@ use bellows_types::NodeId;
 
 use super::app::{AppIngress, BackendAddress};
 use super::app_port::AppPort;
-use super::link::LinkStream;
 use super::permit::RequestPermit;
-use super::worker::IngressWorker;
+use crate::link::LinkStream;
+use crate::threads::worker::IngressWorker;
 
 /// Longest wait for an owner's report of capacity. After it, held requests are retried without one.
 const MAX_CAPACITY_WAIT: Duration = Duration::from_secs(60);

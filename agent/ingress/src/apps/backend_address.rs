@@ -23,7 +23,7 @@ pub(crate) enum BackendAddress {
 }
 
 impl BackendAddress {
-    pub(super) fn counted_in(&self) -> CountedIn {
+    pub(crate) fn counted_in(&self) -> CountedIn {
         CountedIn { replica: self.replica(), is_direct: matches!(self, Self::Local { .. }) }
     }
 
@@ -36,8 +36,8 @@ impl BackendAddress {
 
 /// The replica in which a request is counted.
 #[derive(Clone, Copy)]
-pub(super) struct CountedIn {
-    pub(super) replica: ReplicaId,
+pub(crate) struct CountedIn {
+    pub(crate) replica: ReplicaId,
     /// This ingress connects to it.
-    pub(super) is_direct: bool,
+    pub(crate) is_direct: bool,
 }

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use super::callers::CallerIdentity;
+use crate::calls::callers::CallerIdentity;
 
 const V1_SIGNATURE: &[u8] = b"PROXY ";
 /// Includes the line end.

@@ -11,20 +11,20 @@ use bellows_agent_core::traffic::{IngressRoute, Protocol, RouteTable, RouteTimeo
 use bellows_agent_core::{AppId, ReplicaId};
 use tokio::sync::watch;
 
-use super::Shutdown;
-use super::app::AppIngress;
-use super::app_port::AppPort;
-use super::callers::EntryPoint;
-use super::deadline::check_deadlines;
-use super::dialer::Dialer;
-use super::http1::upstream::{ConnectionPool, ReplicaPort};
-use super::http2::UpstreamH2Stream;
-use super::http2::pool::H2Pool;
-use super::link::{LinkPool, VolumeStreams};
 use super::listeners::Acceptors;
-use super::ports::ListenerRole;
 use super::routes::LogPosition;
 use super::state::IngressState;
+use crate::Shutdown;
+use crate::apps::app::AppIngress;
+use crate::apps::app_port::AppPort;
+use crate::apps::dialer::Dialer;
+use crate::calls::callers::EntryPoint;
+use crate::connections::deadline::check_deadlines;
+use crate::connections::ports::ListenerRole;
+use crate::http1::upstream::{ConnectionPool, ReplicaPort};
+use crate::http2::UpstreamH2Stream;
+use crate::http2::pool::H2Pool;
+use crate::link::{LinkPool, VolumeStreams};
 
 /// Interval at which idle connections to replicas are checked.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,18 +40,18 @@ pub(crate) struct IngressWorker {
     pub(crate) state: Arc<IngressState>,
     pub(crate) pool: ConnectionPool,
     h2_pool: H2Pool,
-    pub(super) dialer: Arc<dyn Dialer>,
+    pub(crate) dialer: Arc<dyn Dialer>,
     /// The leader has sent its list of apps.
-    pub(super) has_routes: watch::Sender<bool>,
-    pub(super) route_table: RefCell<RouteTable>,
+    pub(crate) has_routes: watch::Sender<bool>,
+    pub(crate) route_table: RefCell<RouteTable>,
     route_position: LogPosition,
     /// Apps that this thread has used, to avoid the shared lock.
     apps: RefCell<BTreeMap<AppId, Arc<AppIngress>>>,
-    pub(super) acceptors: RefCell<BTreeMap<ListenerRole, Acceptors>>,
-    pub(super) links: LinkPool,
-    pub(super) volume_streams: VolumeStreams,
+    pub(crate) acceptors: RefCell<BTreeMap<ListenerRole, Acceptors>>,
+    pub(crate) links: LinkPool,
+    pub(crate) volume_streams: VolumeStreams,
     /// Remote replicas whose owners were asked to report capacity.
-    pub(super) awaiting_capacity: RefCell<BTreeSet<(AppId, ReplicaId)>>,
+    pub(crate) awaiting_capacity: RefCell<BTreeSet<(AppId, ReplicaId)>>,
     shutdown: watch::Receiver<Option<Shutdown>>,
     active: Cell<usize>,
 }
@@ -121,7 +121,7 @@ impl IngressWorker {
     }
 
     /// Applies the changes that this thread's table lacks.
-    pub(super) fn update_routes(&self) {
+    pub(crate) fn update_routes(&self) {
         for change in self.state.routes.take(&self.route_position) {
             let affected = self.route_table.borrow_mut().update(&change);
             self.has_routes.send_replace(true);
@@ -181,7 +181,7 @@ impl IngressWorker {
             .is_some_and(|found| found.route.no_wake.iter().any(|one| one.matches(path, user_agent)))
     }
 
-    pub(super) fn app(&self, app: AppId) -> Arc<AppIngress> {
+    pub(crate) fn app(&self, app: AppId) -> Arc<AppIngress> {
         let mut apps = self.apps.borrow_mut();
         apps.entry(app).or_insert_with(|| self.state.app(app)).clone()
     }

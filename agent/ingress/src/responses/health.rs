@@ -10,14 +10,14 @@ use memchr::memmem;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::thread_balance::ConnectionGuard;
-use super::worker::IngressWorker;
+use crate::threads::thread_balance::ConnectionGuard;
+use crate::threads::worker::IngressWorker;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REQUEST_BYTES: u64 = 16 << 10;
 
 impl IngressWorker {
-    pub(super) fn serve_health_check(self: Rc<Self>, stream: TcpStream) {
+    pub(crate) fn serve_health_check(self: Rc<Self>, stream: TcpStream) {
         let guard = ConnectionGuard::new(self.clone());
         tokio::task::spawn_local(async move {
             match tokio::time::timeout(TIMEOUT, self.answer_health_check(stream)).await {

@@ -3,7 +3,7 @@
 use bellows_agent_core::traffic::Unavailable;
 
 use super::date::write_date;
-use super::http1::request::{InvalidRequest, MethodKind};
+use crate::http1::request::{InvalidRequest, MethodKind};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ErrorResponse {

@@ -5,8 +5,8 @@ use std::sync::{PoisonError, RwLock};
 use bellows_agent_core::traffic::route_table::{HttpsPolicy, without_port};
 use bellows_proto::node::AcmeChallenge;
 
+use super::error_response::ErrorResponse;
 use crate::config::IngressConfig;
-use crate::error_response::ErrorResponse;
 
 /// A slash and the token follow (RFC 8555, section 8.3).
 pub(crate) const CHALLENGE_PATH: &str = "/.well-known/acme-challenge";

@@ -13,17 +13,17 @@ use bellows_agent_core::traffic::{DeclineReason, RequestOutcome, ResultKind, Rou
 use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 use tokio::io::Interest;
 
-use super::app::{AdmissionResult, BackendAddress};
-use super::app_port::AppPort;
 use super::buffer::PooledBuffer;
-use super::callers::EntryPoint;
-use super::http1::upstream::ReplicaPort;
-use super::permit::RequestPermit;
 use super::proxy_protocol;
 use super::stream::{ByteStream, Socket, send};
-use super::tls::TlsConnection;
 use super::tunnel::{TunnelProgress, tunnel};
-use super::worker::IngressWorker;
+use crate::apps::app::{AdmissionResult, BackendAddress};
+use crate::apps::app_port::AppPort;
+use crate::apps::permit::RequestPermit;
+use crate::calls::callers::EntryPoint;
+use crate::http1::upstream::ReplicaPort;
+use crate::threads::worker::IngressWorker;
+use crate::tls::TlsConnection;
 
 /// Default capacity of a pipe.
 const SPLICE_SIZE: usize = 64 << 10;

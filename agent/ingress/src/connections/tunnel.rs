@@ -9,8 +9,8 @@ use std::time::Duration;
 use bellows_agent_core::traffic::RequestOutcome;
 
 use super::buffer::PooledBuffer;
-use super::permit::RequestPermit;
 use super::stream::{ByteStream, receive, send};
+use crate::apps::permit::RequestPermit;
 
 /// After the replica has closed its side, the connection is a request only while the client sends something in each such interval.
 const HALF_CLOSED_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::mpsc;
 
-use super::callers::AcceptedConnection;
 use super::worker::IngressWorker;
+use crate::calls::callers::AcceptedConnection;
 
 /// Connections that may wait for another thread. The limit keeps a blocked thread from collecting the connections of others.
 const MAX_PENDING: usize = 64;
@@ -81,7 +81,7 @@ impl Drop for ConnectionGuard {
 mod tests {
     use std::net::TcpStream;
 
-    use crate::callers::EntryPoint;
+    use crate::calls::callers::EntryPoint;
 
     use super::*;
 

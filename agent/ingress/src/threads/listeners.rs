@@ -11,21 +11,21 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 
-use super::callers::AcceptedConnection;
-use super::callers::EntryPoint;
-use super::link;
-use super::ports::ListenerRole;
-use super::warning_limit::WarningLimit;
 use super::worker::IngressWorker;
+use crate::calls::callers::AcceptedConnection;
+use crate::calls::callers::EntryPoint;
+use crate::connections::ports::ListenerRole;
+use crate::connections::warning_limit::WarningLimit;
+use crate::link;
 
 /// Pause after a failed accept, which is usually a lack of file descriptors.
-pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The sockets of all threads.
 pub(crate) type Listeners = BTreeMap<ListenerRole, Arc<[std::net::TcpListener]>>;
 
 /// Accepts connections on this thread's share of the sockets until it is dropped.
-pub(super) struct Acceptors {
+pub(crate) struct Acceptors {
     sockets: Arc<[std::net::TcpListener]>,
     tasks: Vec<AbortHandle>,
 }
@@ -37,7 +37,7 @@ impl Drop for Acceptors {
 }
 
 impl IngressWorker {
-    pub(super) fn update_listeners(self: &Rc<Self>, wanted: &Listeners) {
+    pub(crate) fn update_listeners(self: &Rc<Self>, wanted: &Listeners) {
         let mut acceptors = self.acceptors.borrow_mut();
         acceptors.retain(|role, old| wanted.get(role).is_some_and(|sockets| Arc::ptr_eq(sockets, &old.sockets)));
         for (role, sockets) in wanted {
@@ -93,7 +93,7 @@ impl IngressWorker {
     }
 
     /// Serves a connection in this thread, or in one that has clearly fewer.
-    pub(super) fn assign(self: Rc<Self>, stream: TcpStream, client: IpAddr, entry: EntryPoint) {
+    pub(crate) fn assign(self: Rc<Self>, stream: TcpStream, client: IpAddr, entry: EntryPoint) {
         let Some(other) = self.state.thread_balance.less_busy_than(self.number) else {
             return self.serve(stream, client, entry);
         };
@@ -109,14 +109,14 @@ impl IngressWorker {
     }
 
     /// Serves connections that other threads accepted.
-    pub(super) async fn receive_connections(self: Rc<Self>) {
+    pub(crate) async fn receive_connections(self: Rc<Self>) {
         let Some(mut connections) = self.state.thread_balance.take_receiver(self.number) else { return };
         while let Some(connection) = connections.recv().await {
             self.clone().serve_passed(connection);
         }
     }
 
-    pub(super) fn serve_passed(self: Rc<Self>, AcceptedConnection { stream, client, entry }: AcceptedConnection) {
+    pub(crate) fn serve_passed(self: Rc<Self>, AcceptedConnection { stream, client, entry }: AcceptedConnection) {
         match TcpStream::from_std(stream) {
             Ok(stream) => self.serve(stream, client, entry),
             Err(error) => tracing::warn!(?entry, %error, "cannot take a connection from another thread"),

@@ -1,5 +1,8 @@
 //! Accepts calls between apps and checks their permission. They then take the same path as requests from outside.
 
+pub(crate) mod callers;
+pub(crate) mod dns;
+
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
@@ -11,11 +14,11 @@ use bellows_agent_core::traffic::{Protocol, RoutedApp};
 use bellows_runtime::CallSockets;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use super::callers::{AppCall, CallerIdentity, CallingReplica, EntryPoint};
-use super::listeners::ACCEPT_RETRY_DELAY;
-use super::stream::Socket;
-use super::thread_balance::ConnectionGuard;
-use super::worker::IngressWorker;
+use crate::connections::stream::Socket;
+use crate::threads::listeners::ACCEPT_RETRY_DELAY;
+use crate::threads::thread_balance::ConnectionGuard;
+use crate::threads::worker::IngressWorker;
+use callers::{AppCall, CallerIdentity, CallingReplica, EntryPoint};
 
 /// How long calls wait for the leader's list of apps after the first start of an agent.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(3);

@@ -16,11 +16,11 @@ use tokio::sync::oneshot;
 use super::app_state::AppState;
 pub(crate) use super::backend_address::BackendAddress;
 use super::backend_address::CountedIn;
-use super::clock::IngressClock;
 use super::demand::DemandNotifier;
-use super::handover::{DirectRequests, Handover};
 use super::permit::{HeldRequest, NoWakeRequest, RequestPermit};
 use super::statistics::RequestStatistics;
+use crate::clock::IngressClock;
+use crate::handover::{DirectRequests, Handover};
 
 pub(crate) struct AppIngress {
     pub(crate) id: AppId,
@@ -30,8 +30,8 @@ pub(crate) struct AppIngress {
     /// `AppState::unanswered` may have entries, or a wake is being measured. Saves the lock for all later responses.
     awaits_answers: AtomicBool,
     demand: Arc<DemandNotifier>,
-    pub(super) clock: IngressClock,
-    pub(super) statistics: RequestStatistics,
+    pub(crate) clock: IngressClock,
+    pub(crate) statistics: RequestStatistics,
 }
 
 pub(crate) enum AdmissionResult {
@@ -54,7 +54,7 @@ impl AppIngress {
     }
 
     /// Tells the leader which app calls this one, with the next report of its demand.
-    pub(crate) fn note_entry(&self, entry: &crate::callers::EntryPoint) {
+    pub(crate) fn note_entry(&self, entry: &crate::calls::callers::EntryPoint) {
         if let Some(caller) = entry.caller() {
             self.lock().balancer.note_caller(self.clock.now(), caller.app);
         }
@@ -98,7 +98,7 @@ impl AppIngress {
         Ok(AdmissionResult::Permitted(RequestPermit::without_wake(self.clone(), address, request)))
     }
 
-    pub(super) fn finish_without_wake(&self, counted: CountedIn, outcome: RequestOutcome) {
+    pub(crate) fn finish_without_wake(&self, counted: CountedIn, outcome: RequestOutcome) {
         self.release(counted, |balancer, now| balancer.no_wake_done(now, counted.replica, outcome));
     }
 
@@ -253,7 +253,7 @@ impl AppIngress {
         self.demand_changed(state);
     }
 
-    pub(super) fn note_answer(&self, from: &BackendAddress) {
+    pub(crate) fn note_answer(&self, from: &BackendAddress) {
         let BackendAddress::Local { replica, attempt, .. } = *from else { return };
         if !self.awaits_answers.load(Ordering::Acquire) {
             return;
@@ -308,12 +308,12 @@ impl AppIngress {
         self.lock().balancer.set_total(now, replica, count);
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, AppState> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, AppState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Turns a decision into a permit or a held request, and delivers the other decisions that it caused.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, AppState>,
         request: TrackedRequest,
@@ -348,11 +348,11 @@ impl AppIngress {
     }
 
     /// Ends a request that was counted in a replica.
-    pub(super) fn finish(&self, at: &BackendAddress, outcome: RequestOutcome) {
+    pub(crate) fn finish(&self, at: &BackendAddress, outcome: RequestOutcome) {
         self.release(at.counted_in(), |balancer, now| balancer.done(now, at.replica(), outcome));
     }
 
-    pub(super) fn response_began(&self, replica: ReplicaId, response: ResponseStart, result: Option<RequestResult>) {
+    pub(crate) fn response_began(&self, replica: ReplicaId, response: ResponseStart, result: Option<RequestResult>) {
         let now = self.clock.now();
         let mut state = self.lock();
         state.balancer.response_began(now, replica, response);
@@ -362,7 +362,7 @@ impl AppIngress {
         self.demand_changed(state);
     }
 
-    pub(super) fn record(&self, result: RequestResult) {
+    pub(crate) fn record(&self, result: RequestResult) {
         let now = self.clock.now();
         let mut state = self.lock();
         state.balancer.record(now, result);
@@ -370,7 +370,7 @@ impl AppIngress {
     }
 
     /// The same as `finish`, for a request whose response has begun.
-    pub(super) fn finish_response(&self, at: &BackendAddress, outcome: RequestOutcome) {
+    pub(crate) fn finish_response(&self, at: &BackendAddress, outcome: RequestOutcome) {
         self.release(at.counted_in(), |balancer, now| {
             balancer.response_ended(now);
             balancer.done(now, at.replica(), outcome)
@@ -378,7 +378,7 @@ impl AppIngress {
     }
 
     /// The same as `finish`, for a request of another ingress.
-    pub(super) fn finish_admitted(&self, at: &BackendAddress, outcome: RequestOutcome) {
+    pub(crate) fn finish_admitted(&self, at: &BackendAddress, outcome: RequestOutcome) {
         self.release(at.counted_in(), |balancer, now| balancer.admitted_done(now, at.replica(), outcome));
     }
 
@@ -395,7 +395,7 @@ impl AppIngress {
     }
 
     /// Removes a held request whose client disconnected.
-    pub(super) fn client_gone(&self, ticket: Ticket) {
+    pub(crate) fn client_gone(&self, ticket: Ticket) {
         let mut state = self.lock();
         state.balancer.client_gone(ticket);
         state.held.remove(&ticket);

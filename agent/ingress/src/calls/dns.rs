@@ -14,8 +14,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::callers::CallingReplica;
-use super::resolver::{DnsQuestion, DnsTransport, read_message, write_message};
-use super::worker::IngressWorker;
+use crate::resolver::{DnsQuestion, DnsTransport, read_message, write_message};
+use crate::threads::worker::IngressWorker;
 
 /// Questions of one replica that wait for the list of apps. More wait in its socket.
 const MAX_PENDING: usize = 64;
@@ -31,7 +31,7 @@ enum Lookup {
 }
 
 impl IngressWorker {
-    pub(super) async fn serve_dns(self: &Rc<Self>, caller: &Arc<CallingReplica>, socket: &UdpSocket) -> io::Result<()> {
+    pub(crate) async fn serve_dns(self: &Rc<Self>, caller: &Arc<CallingReplica>, socket: &UdpSocket) -> io::Result<()> {
         let pending = Arc::new(Semaphore::new(MAX_PENDING));
         while let Ok(permit) = pending.clone().acquire_owned().await {
             let mut question = Vec::with_capacity(MAX_QUESTION_BYTES);
@@ -57,7 +57,7 @@ impl IngressWorker {
     }
 
     /// Answers each question when its answer is known, which may be out of order (RFC 7766, section 6.2.1.1).
-    pub(super) async fn serve_dns_stream(self: &Rc<Self>, caller: &Arc<CallingReplica>, mut stream: TcpStream) {
+    pub(crate) async fn serve_dns_stream(self: &Rc<Self>, caller: &Arc<CallingReplica>, mut stream: TcpStream) {
         let (mut reader, mut writer) = stream.split();
         let (sender, mut answers) = mpsc::channel::<Vec<u8>>(MAX_PIPELINED);
         let receive = async move {

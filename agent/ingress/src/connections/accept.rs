@@ -8,20 +8,21 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use super::callers::EntryPoint;
-use super::http1::client::ClientConnection;
-use super::http1::forwarded::SenderTrust;
-use super::http1::request::ClientInfo;
 use super::proxy_protocol::ProxiedClient;
 use super::stream::Socket;
-use super::thread_balance::ConnectionGuard;
-use super::tls::TlsConnection;
-use super::trusted_proxies::{ConnectionSender, read_proxy_header};
-use super::worker::IngressWorker;
-use super::{http2, tcp};
+use super::tcp;
+use crate::calls::callers::EntryPoint;
+use crate::http1::client::ClientConnection;
+use crate::http1::forwarded::SenderTrust;
+use crate::http1::request::ClientInfo;
+use crate::http2;
+use crate::threads::thread_balance::ConnectionGuard;
+use crate::threads::worker::IngressWorker;
+use crate::tls::TlsConnection;
+use crate::trusted_proxies::{ConnectionSender, read_proxy_header};
 
 impl IngressWorker {
-    pub(super) fn serve(self: Rc<Self>, stream: TcpStream, client: IpAddr, entry: EntryPoint) {
+    pub(crate) fn serve(self: Rc<Self>, stream: TcpStream, client: IpAddr, entry: EntryPoint) {
         // The thread may not have been woken for the latest change yet. A new connection must see that change.
         self.update_routes();
         let guard = ConnectionGuard::new(self.clone());

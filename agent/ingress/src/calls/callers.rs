@@ -11,7 +11,7 @@ use bellows_runtime::CallSockets;
 use bellows_runtime::handle::Ipv4Subnet;
 use tokio::sync::Notify;
 
-use super::resolver::LookupLimits;
+use crate::resolver::LookupLimits;
 
 /// Limits the descriptors of the ingress that one replica can occupy.
 const MAX_CONNECTIONS: u32 = 8_192;
@@ -43,8 +43,8 @@ pub(crate) struct CallingReplica {
     /// Absent if the replica cannot call other apps.
     range: Option<Ipv4Subnet>,
     connections: AtomicU32,
-    pub(super) ended: Notify,
-    pub(super) lookups: LookupLimits,
+    pub(crate) ended: Notify,
+    pub(crate) lookups: LookupLimits,
 }
 
 impl CallingReplica {
@@ -59,7 +59,7 @@ impl CallingReplica {
     }
 
     /// Returns the virtual address with this number.
-    pub(super) fn address(&self, number: u32) -> Option<Ipv4Addr> {
+    pub(crate) fn address(&self, number: u32) -> Option<Ipv4Addr> {
         self.range?.address(number)
     }
 }
@@ -75,14 +75,14 @@ pub(crate) struct AppCall {
 
 impl AppCall {
     /// For a call that the agent makes for an app.
-    pub(super) fn without_replica(identity: CallerIdentity, address: u32, port: u16) -> Self {
+    pub(crate) fn without_replica(identity: CallerIdentity, address: u32, port: u16) -> Self {
         let caller = CallingReplica::new(identity, None);
         caller.connections.fetch_add(1, Ordering::Relaxed);
         Self { caller, address, port }
     }
 
     /// Returns `None` if the replica has too many connections. It may occupy half of the process's descriptors.
-    pub(super) fn open(
+    pub(crate) fn open(
         caller: Arc<CallingReplica>,
         address: Ipv4Addr,
         port: u16,
@@ -147,7 +147,7 @@ struct CallerTable {
 }
 
 impl Callers {
-    pub(super) fn add(&self, identity: CallerIdentity, sockets: Option<CallSockets>) {
+    pub(crate) fn add(&self, identity: CallerIdentity, sockets: Option<CallSockets>) {
         self.remove(identity.replica);
         let range = sockets.as_ref().map(|sockets| sockets.range);
         let (caller, mut table) = (CallingReplica::new(identity, range), self.lock());
@@ -156,32 +156,32 @@ impl Callers {
         self.added.notify_one();
     }
 
-    pub(super) fn remove(&self, replica: ReplicaId) {
+    pub(crate) fn remove(&self, replica: ReplicaId) {
         self.lock().all.remove(&replica).inspect(|caller| caller.ended.notify_one());
     }
 
     /// Waits for new callers. The threads get them in turn.
-    pub(super) async fn take_new(&self) -> Vec<(Arc<CallingReplica>, CallSockets)> {
+    pub(crate) async fn take_new(&self) -> Vec<(Arc<CallingReplica>, CallSockets)> {
         self.added.notified().await;
         std::mem::take(&mut self.lock().new)
     }
 
-    pub(super) fn add_connection(&self, connection: AcceptedConnection) {
+    pub(crate) fn add_connection(&self, connection: AcceptedConnection) {
         self.lock().connections.push(connection);
         self.connected.notify_one();
     }
 
-    pub(super) async fn take_connections(&self) -> Vec<AcceptedConnection> {
+    pub(crate) async fn take_connections(&self) -> Vec<AcceptedConnection> {
         self.connected.notified().await;
         std::mem::take(&mut self.lock().connections)
     }
 
-    pub(super) fn connections(&self, replica: ReplicaId) -> u32 {
+    pub(crate) fn connections(&self, replica: ReplicaId) -> u32 {
         self.lock().all.get(&replica).map_or(0, |caller| caller.connections.load(Ordering::Relaxed))
     }
 
     /// Returns the app of each replica that cannot call other apps.
-    pub(super) fn without_names(&self) -> Vec<AppId> {
+    pub(crate) fn without_names(&self) -> Vec<AppId> {
         self.lock().all.values().filter(|caller| caller.range.is_none()).map(|caller| caller.identity.app).collect()
     }
 

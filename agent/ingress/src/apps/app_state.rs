@@ -8,30 +8,30 @@ use bellows_agent_core::{ReplicaId, Timestamp};
 use tokio::sync::oneshot;
 
 use super::backend_address::{BackendAddress, CountedIn};
-use super::handover::Handover;
 use super::permit::Forwarded;
+use crate::handover::Handover;
 
 #[derive(Default)]
-pub(super) struct AppState {
-    pub(super) balancer: AppBalancer,
-    pub(super) held: BTreeMap<Ticket, oneshot::Sender<Result<Forwarded, Unavailable>>>,
-    pub(super) addresses: BTreeMap<ReplicaId, BackendAddress>,
+pub(crate) struct AppState {
+    pub(crate) balancer: AppBalancer,
+    pub(crate) held: BTreeMap<Ticket, oneshot::Sender<Result<Forwarded, Unavailable>>>,
+    pub(crate) addresses: BTreeMap<ReplicaId, BackendAddress>,
     /// Other ingresses that wait for capacity in replicas of this node. Dropping a sender notifies its receiver.
-    pub(super) capacity_waiters: BTreeMap<ReplicaId, Vec<oneshot::Sender<()>>>,
+    pub(crate) capacity_waiters: BTreeMap<ReplicaId, Vec<oneshot::Sender<()>>>,
     /// Requests that wait for the wake of replicas of this node. They are notified the same way.
-    pub(super) wake_waiters: BTreeMap<ReplicaId, Vec<oneshot::Sender<()>>>,
+    pub(crate) wake_waiters: BTreeMap<ReplicaId, Vec<oneshot::Sender<()>>>,
     /// Replicas of this node whose current attempt has not answered a request.
-    pub(super) unanswered: BTreeSet<ReplicaId>,
-    pub(super) removed: bool,
-    pub(super) handover: Option<Arc<Handover>>,
+    pub(crate) unanswered: BTreeSet<ReplicaId>,
+    pub(crate) removed: bool,
+    pub(crate) handover: Option<Arc<Handover>>,
 }
 
 impl AppState {
-    pub(super) fn is_current_attempt(&self, replica: ReplicaId, attempt: u32) -> bool {
+    pub(crate) fn is_current_attempt(&self, replica: ReplicaId, attempt: u32) -> bool {
         matches!(self.addresses.get(&replica), Some(BackendAddress::Local { attempt: current, .. }) if *current == attempt)
     }
 
-    pub(super) fn address(&self, replica: ReplicaId) -> Option<BackendAddress> {
+    pub(crate) fn address(&self, replica: ReplicaId) -> Option<BackendAddress> {
         let Some(address) = self.addresses.get(&replica) else {
             // Only the balancer knows the replicas of the fallback route.
             let Owner::Remote(owner) = &self.balancer.backend(replica)?.owner else { return None };
@@ -46,17 +46,17 @@ impl AppState {
     }
 
     /// Notes that a request no longer counts in a replica, after the balancer was told.
-    pub(super) fn end_request_at(&self, at: &BackendAddress) {
+    pub(crate) fn end_request_at(&self, at: &BackendAddress) {
         self.end_request(at.counted_in());
     }
 
-    pub(super) fn end_request(&self, counted: CountedIn) {
+    pub(crate) fn end_request(&self, counted: CountedIn) {
         if let Some(handover) = self.handover.as_ref().filter(|_| counted.is_direct) {
             handover.end_request(counted.replica);
         }
     }
 
-    pub(super) fn update_remote_addresses(&mut self, update: &BackendUpdate) {
+    pub(crate) fn update_remote_addresses(&mut self, update: &BackendUpdate) {
         let is_local = |address: &BackendAddress| matches!(address, BackendAddress::Local { .. });
         if update.full {
             self.addresses.retain(|_, address| is_local(address));
@@ -72,7 +72,7 @@ impl AppState {
 
     /// Notifies all other ingresses that wait for capacity in this replica, unless requests held here have used it.
     /// Those that come too late are declined again.
-    pub(super) fn notify_capacity(&mut self, now: Timestamp, replica: ReplicaId) {
+    pub(crate) fn notify_capacity(&mut self, now: Timestamp, replica: ReplicaId) {
         if !self.capacity_waiters.is_empty()
             && self.capacity_waiters.contains_key(&replica)
             && self.balancer.has_room(now, replica)
@@ -83,7 +83,7 @@ impl AppState {
 
     /// Sends decisions to held requests. A client that has disconnected returns its permit when it drops the receiver,
     /// see `HeldRequest`.
-    pub(super) fn deliver(&mut self, dequeued: Vec<Dequeued>) {
+    pub(crate) fn deliver(&mut self, dequeued: Vec<Dequeued>) {
         for Dequeued { ticket, decision, ahead } in dequeued {
             let Some(held) = self.held.remove(&ticket) else { continue };
             let result = match decision {
