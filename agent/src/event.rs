@@ -11,8 +11,8 @@ use bellows_proto::types::AppSpec;
 use bellows_runtime::handle::MachineUsage;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::convert::OrderBatch;
-use crate::traffic::{AllowancePush, EntrancePush, RoutePush};
+use crate::wire::convert::OrderBatch;
+use crate::wire::traffic::{AllowancePush, EntrancePush, RoutePush};
 
 pub(crate) enum DriverEvent {
     /// An input that the core takes as it is.

@@ -7,7 +7,7 @@ use bellows_agent_core::Timestamp;
 use bellows_runtime::handle::LogPaths;
 
 use super::line::{NOTE_STREAM, OutputLine};
-use crate::logs::{RawLine, lost_output};
+use crate::replicas::logs::{RawLine, lost_output};
 
 /// Read at a time, and so kept in memory for each replica that is ahead of the copy.
 const CHUNK_BYTES: usize = 32 << 10;

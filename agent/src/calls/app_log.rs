@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 
 use super::{CallError, CallServer, ReplySender};
 use crate::app_logs::{AppKey, AppLogs, LineSelection, LogSearch, ROUND_INTERVAL, wall_clock};
-use crate::logs::LogError;
+use crate::replicas::logs::LogError;
 
 /// How long a reader waits for the copy after a burst of output.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::exec::{ExecError, feed_input, forward_output};
 use super::pipe::{AsyncPipe, registered};
 use super::{CallServer, Caller};
-use crate::convert;
+use crate::wire::convert;
 
 /// Kept bytes of the error output.
 const MAX_ERROR_BYTES: usize = 4 << 10;

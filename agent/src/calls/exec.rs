@@ -16,11 +16,12 @@ use nix::errno::Errno;
 use super::program::Program;
 pub(super) use super::program::{feed_input, forward_output};
 use super::{CallServer, Caller, CallerDisconnected};
-use crate::containers::container_id;
-use crate::convert::{self, InvalidMessage};
 use crate::event::ReplicaStatus;
 use crate::images::ImageError;
-use crate::launch::container_spec;
+use crate::replicas::containers::container_id;
+use crate::replicas::launch::container_spec;
+use crate::wire::convert;
+use crate::wire::convert::InvalidMessage;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExecError {

@@ -6,8 +6,8 @@ use tokio::sync::oneshot;
 
 use super::exec::ExecError;
 use super::{CallServer, CallerDisconnected, ReplySender};
-use crate::convert;
 use crate::event::DriverEvent;
+use crate::wire::convert;
 
 impl CallServer {
     pub(super) async fn freeze(&self, call: FreezeCall, replies: ReplySender) -> Result<(), ExecError> {

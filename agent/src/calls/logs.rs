@@ -8,10 +8,10 @@ use bellows_proto::types::LogPosition;
 use tokio::sync::{mpsc, watch};
 
 use super::{CallError, CallServer, ReplySender};
-use crate::containers::container_id;
-use crate::convert;
-use crate::log_attempts::LogAttempt;
-use crate::logs::{AttemptLog, LogChunk, LogError, LogGrowth, LogStart, lost_output};
+use crate::replicas::containers::container_id;
+use crate::replicas::log_attempts::LogAttempt;
+use crate::replicas::logs::{AttemptLog, LogChunk, LogError, LogGrowth, LogStart, lost_output};
+use crate::wire::convert;
 
 impl CallServer {
     /// Falls back on the app's log, unless a part was sent already.

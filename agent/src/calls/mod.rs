@@ -34,11 +34,11 @@ use tonic::transport::Channel;
 
 use crate::app_logs::AppLogs;
 use crate::backoff::Backoff;
-use crate::containers::ContainerRuntime;
 use crate::event::{CommandGuard, DriverEvent, ReplicaStatus};
 use crate::images::{ImageError, Images};
-use crate::log_attempts::LogAttempts;
-use crate::mounts::ReplicaMounts;
+use crate::replicas::containers::ContainerRuntime;
+use crate::replicas::log_attempts::LogAttempts;
+use crate::replicas::mounts::ReplicaMounts;
 
 /// Replies of all calls that wait for the network.
 const MAX_QUEUED_REPLIES: usize = 16;
@@ -60,7 +60,7 @@ pub(crate) struct CallServer {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     #[error(transparent)]
-    Logs(#[from] crate::logs::LogError),
+    Logs(#[from] crate::replicas::logs::LogError),
     #[error(transparent)]
     Exec(#[from] exec::ExecError),
     #[error(transparent)]

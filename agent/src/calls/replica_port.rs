@@ -22,8 +22,8 @@ use tokio::task::JoinSet;
 
 use super::exec::ExecError;
 use super::{CallServer, Caller, CallerDisconnected, ReplySender};
-use crate::containers::container_id;
-use crate::convert;
+use crate::replicas::containers::container_id;
+use crate::wire::convert;
 
 const CHUNK_BYTES: usize = 32 << 10;
 /// A connection within one network namespace waits only when the app accepts none and its queue is full.

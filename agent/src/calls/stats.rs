@@ -11,10 +11,10 @@ use bellows_runtime::handle;
 use super::exec::ExecError;
 use super::{CallServer, ReplySender};
 use crate::clock::SinceBoot;
-use crate::containers::{ContainerRuntime, container_id};
-use crate::convert;
 use crate::event::ReplicaStatus;
-use crate::launch::container_limits;
+use crate::replicas::containers::{ContainerRuntime, container_id};
+use crate::replicas::launch::container_limits;
+use crate::wire::convert;
 
 impl CallServer {
     /// Answers for those of the replicas that are running.

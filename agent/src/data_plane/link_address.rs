@@ -11,8 +11,8 @@ use tonic::transport::Channel;
 use super::listeners::ListeningSockets;
 use super::{DataPlane, DataPlaneError};
 use crate::config::Links;
-use crate::controllers::ControllerList;
 use crate::event::DriverEvent;
+use crate::leader::controllers::ControllerList;
 
 const PORT: u16 = bellows_types::ports::LINK_PORT;
 /// Between two attempts to find an address that other nodes can use.

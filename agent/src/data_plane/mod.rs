@@ -33,7 +33,7 @@ pub(crate) use self::socket_dir::Survivors;
 pub use self::spawn::DataPlaneError;
 use self::supervisor::Supervisor;
 pub(crate) use self::supervisor::SupervisorParts;
-use crate::traffic::EntrancePush;
+use crate::wire::traffic::EntrancePush;
 
 /// How long the agent waits for an answer of an ingress. It usually takes a tenth of a millisecond.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

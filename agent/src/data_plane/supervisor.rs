@@ -30,10 +30,10 @@ use super::socket_dir::Survivors;
 use super::spawn::{DataPlaneError, IngressSpawner};
 use crate::clock::Clock;
 use crate::config::{Links, NodeIngress};
-use crate::containers::{ContainerRuntime, container_id};
 use crate::event::DriverEvent;
 use crate::failure_signal::FailureSignal;
-use crate::traffic::EntrancePush;
+use crate::replicas::containers::{ContainerRuntime, container_id};
+use crate::wire::traffic::EntrancePush;
 
 mod maintenance;
 

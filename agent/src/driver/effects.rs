@@ -13,11 +13,11 @@ use bellows_proto::types::AppSpec;
 use bellows_types::{capability, error_chain};
 
 use super::Driver;
-use crate::containers::container_id;
 use crate::event::DriverEvent;
-use crate::job_queue::Job;
-use crate::swap_outs::SwapOutOrder;
-use crate::traffic::wire_traffic;
+use crate::replicas::containers::container_id;
+use crate::replicas::job_queue::Job;
+use crate::replicas::swap_outs::SwapOutOrder;
+use crate::wire::traffic::wire_traffic;
 
 /// Log target of the state in which replicas are stopped. `bellows bench traffic` reads it.
 const AUDIT_TARGET: &str = "bellows_agent::witness";
@@ -208,7 +208,7 @@ impl Driver {
             remembered: reports(remembered),
             ingress_address: self.data_plane.link_address().map(|address| address.to_string()).unwrap_or_default(),
             ports: self.data_plane.ports(self.info.metrics_address),
-            disk_full: crate::node_limits::full_disk(self.state_dir.path()).is_some(),
+            disk_full: crate::node::limits::full_disk(self.state_dir.path()).is_some(),
             supports_mounts: true,
             capabilities: capability::all()
                 .into_iter()

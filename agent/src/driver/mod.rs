@@ -22,24 +22,24 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) use self::volumes::VolumeWatch;
 use crate::clock::{Clock, SinceBoot};
-use crate::containers::ContainerRuntime;
-use crate::convert::{OrderBatch, run_spec};
 use crate::data_plane::DataPlane;
 use crate::event::{DriverEvent, LeaderGreeting, ReplicaStatus, SessionSender};
 use crate::failure_signal::FailureSignal;
 use crate::health::HealthChecker;
 use crate::images::Images;
-use crate::job_queue::{Job, JobQueue};
-use crate::journal::{Journal, JournalError};
-use crate::log_attempts::LogAttempts;
-use crate::mounts::ReplicaMounts;
-use crate::node_limits;
-use crate::node_meter::NodeMeter;
-use crate::pending_freezes::PendingFreezes;
-use crate::port_watcher::PortWatcher;
-use crate::spec_store::SpecStore;
+use crate::node::limits;
+use crate::node::meter::NodeMeter;
+use crate::replicas::containers::ContainerRuntime;
+use crate::replicas::job_queue::{Job, JobQueue};
+use crate::replicas::log_attempts::LogAttempts;
+use crate::replicas::mounts::ReplicaMounts;
+use crate::replicas::pending_freezes::PendingFreezes;
+use crate::replicas::port_watcher::PortWatcher;
+use crate::replicas::swap_outs::SwapOuts;
+use crate::state_dir::journal::{Journal, JournalError};
+use crate::state_dir::spec_store::SpecStore;
 use crate::state_dir::{StateDir, StateVersion};
-use crate::swap_outs::SwapOuts;
+use crate::wire::convert::{OrderBatch, run_spec};
 
 /// Interval of measurements until a leader has set one.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
@@ -108,7 +108,7 @@ impl Driver {
     ) -> Result<(), JournalError> {
         let alive = standby::alive_attempts(&first);
         // The first orders may arrive before the first measurement.
-        let headroom = node_limits::headroom_with_disk(self.state_dir.path(), 0);
+        let headroom = limits::headroom_with_disk(self.state_dir.path(), 0);
         let inputs: Vec<Input> = [first].into_iter().chain(headroom.map(Input::Headroom)).collect();
         let effects = self.core.steps(self.clock.now(), inputs);
         self.thaw_adopted(alive);

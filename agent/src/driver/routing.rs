@@ -9,9 +9,9 @@ use bellows_ingress::CallerIdentity;
 use bellows_types::error_chain;
 
 use super::Driver;
-use crate::containers::container_id;
-use crate::launch::egress_targets;
-use crate::traffic::{AllowancePush, EntrancePush, RoutePush};
+use crate::replicas::containers::container_id;
+use crate::replicas::launch::egress_targets;
+use crate::wire::traffic::{AllowancePush, EntrancePush, RoutePush};
 
 impl Driver {
     pub(super) fn update_entrances(&self, push: EntrancePush) {

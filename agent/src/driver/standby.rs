@@ -9,11 +9,11 @@ use bellows_runtime::{ContainerId, ContainerLimits};
 use bellows_types::app::WarmUpRequest;
 
 use super::Driver;
-use crate::containers::{ContainerRuntime, container_id};
 use crate::event::CommandGuard;
 use crate::failure_signal::propagate_panic;
-use crate::launch::{LOWEST_CPU_WEIGHT, container_limits, startup_limits};
-use crate::swap_outs::SwapOutOrder;
+use crate::replicas::containers::{ContainerRuntime, container_id};
+use crate::replicas::launch::{LOWEST_CPU_WEIGHT, container_limits, startup_limits};
+use crate::replicas::swap_outs::SwapOutOrder;
 use crate::worker::log_failure;
 
 impl Driver {

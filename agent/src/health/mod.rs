@@ -15,9 +15,9 @@ use bellows_types::error_chain;
 use tokio::net::{TcpSocket, TcpStream};
 
 use self::http::CheckRedirect;
-use crate::containers::{ContainerRuntime, container_id};
 use crate::images::Images;
-use crate::mounts::ReplicaMounts;
+use crate::replicas::containers::{ContainerRuntime, container_id};
+use crate::replicas::mounts::ReplicaMounts;
 
 /// As in Kubernetes.
 const MAX_REDIRECTS: u32 = 10;

@@ -12,8 +12,8 @@ use bellows_types::error_chain;
 
 use super::{CheckError, HealthChecker};
 use crate::calls::{AsyncPipe, registered};
-use crate::containers::container_id;
-use crate::launch::container_spec;
+use crate::replicas::containers::container_id;
+use crate::replicas::launch::container_spec;
 
 /// Output in the message of a failed check.
 const MAX_OUTPUT_BYTES: usize = 200;

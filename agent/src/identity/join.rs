@@ -86,7 +86,7 @@ fn request(config: &AgentConfig, token: &JoinToken, machine: &str, key: &KeyPair
         certificate_request_der: certificate_request(key).map_err(JoinError::Key)?,
         protocol: PROTOCOL,
         renews_certificate: true,
-        used_ranges: crate::subnet::used_candidates()?,
+        used_ranges: crate::node::subnet::used_candidates()?,
     })
 }
 

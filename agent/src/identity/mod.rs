@@ -4,6 +4,7 @@
 //! authenticated. Later connections use mutual TLS.
 
 mod join;
+pub(crate) mod renewal;
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -11,9 +11,9 @@ use bellows_registry::blocking;
 use bellows_types::error_chain;
 use tonic::{Code, Status};
 
-use crate::controllers::ControllerList;
 use crate::data_plane::DataPlane;
 use crate::identity::NodeIdentity;
+use crate::leader::controllers::ControllerList;
 use crate::state_dir::replace_file;
 
 /// Also replaces the five-year certificates of earlier releases.

@@ -19,15 +19,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use crate::assignment_proofs::ProofFile;
+use super::assignment_proofs::ProofFile;
+use super::controllers::ControllerList;
+use super::statistics::StatisticsSource;
 use crate::backoff::Backoff;
 use crate::calls::CallServer;
-use crate::controllers::ControllerList;
-use crate::convert::InvalidMessage;
 use crate::event::{DriverClosed, DriverEvent, LeaderGreeting, SessionSender};
 use crate::identity::NodeIdentity;
-use crate::statistics::StatisticsSource;
-use crate::traffic;
+use crate::wire::convert::InvalidMessage;
+use crate::wire::traffic;
 
 /// Reports that wait for the network. A burst of a thousand replicas makes a few thousand.
 const MAX_QUEUED_REPORTS: usize = 8_192;

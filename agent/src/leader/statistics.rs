@@ -12,9 +12,9 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tonic::transport::Channel;
 
-use crate::containers::ContainerRuntime;
 use crate::data_plane::DataPlane;
-use crate::node_limits;
+use crate::node::limits;
+use crate::replicas::containers::ContainerRuntime;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Between reports of a node without requests.
@@ -84,7 +84,7 @@ impl StatisticsSource {
 
     fn metrics(&self) -> Result<String, Box<dyn std::error::Error>> {
         let (server, usage, registry) = (self.server(), self.containers.node_usage()?, Registry::new());
-        let headroom = node_limits::headroom(usage.idle_slots).map_or(0, |room| room.replicas);
+        let headroom = limits::headroom(usage.idle_slots).map_or(0, |room| room.replicas);
         let gauges = [
             ("connected", "1 while the agent has a session with a leader.", self.leader.borrow().is_some().into()),
             ("memory_used_bytes", "Memory in use on the node.", usage.memory_bytes),

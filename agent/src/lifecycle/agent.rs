@@ -10,21 +10,22 @@ use bellows_registry::blocking;
 use bellows_runtime::handle::{Error as RuntimeError, Runtime, RuntimeConfig};
 use tokio::sync::{mpsc, watch};
 
+use super::startup::Components;
 use crate::app_logs::AppLogs;
 use crate::config::{AgentConfig, ReplicaShutdown};
-use crate::containers::{ContainerRuntime, SharedRuntime};
 use crate::data_plane::{DataPlane, DataPlaneError, Survivors};
 use crate::event::DriverEvent;
-use crate::exit_watcher::ExitWatcher;
 use crate::identity::{JoinError, join};
-use crate::job_queue::JobQueue;
-use crate::journal::JournalError;
-use crate::name_servers;
-use crate::node_limits;
-use crate::port_watcher::PortWatcher;
-use crate::startup::Components;
+use crate::node::limits;
+use crate::node::name_servers;
+use crate::node::subnet;
+use crate::node::subnet::SubnetChoiceError;
+use crate::replicas::containers::{ContainerRuntime, SharedRuntime};
+use crate::replicas::exit_watcher::ExitWatcher;
+use crate::replicas::job_queue::JobQueue;
+use crate::replicas::port_watcher::PortWatcher;
+use crate::state_dir::journal::JournalError;
 use crate::state_dir::{StateDir, StateError};
-use crate::subnet::{self, SubnetChoiceError};
 
 /// A node reports to its leader once the runtime has prepared its first slots, which takes a tenth of a second, or after this time.
 const MAX_POOL_WAIT: Duration = Duration::from_secs(2);
@@ -110,7 +111,7 @@ impl Agent {
         if !uid.is_root() {
             return Err(StartError::NotRoot { uid: uid.as_raw() });
         }
-        node_limits::raise_descriptor_limit();
+        limits::raise_descriptor_limit();
         let state_dir = Arc::new(StateDir::open(&config.state)?);
         let identity = join(&config, &state_dir.identity()?).await?;
         let subnet = subnet::choose(&state_dir, config.subnet, identity.range)?;
@@ -130,7 +131,7 @@ impl Agent {
             .await
             .map_err(|source| StartError::Runtime { operation: "start", source: Box::new(source) })?;
         subnet::remember(&state_dir, subnet)?;
-        crate::closed_ports::report(&config);
+        crate::node::closed_ports::report(&config);
         let containers = Arc::new(SharedRuntime::new(runtime));
         Components::new(config, state_dir, identity, containers)?.start(survivors).await
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bellows_runtime::handle::{AdoptedContainer, Error as RuntimeError, Runtime, RuntimeConfig};
 
-use crate::agent::StartError;
+use super::agent::StartError;
 use crate::config::AgentConfig;
 use crate::data_plane::Survivors;
+use crate::node::subnet;
 use crate::state_dir::StateDir;
-use crate::subnet;
 
 /// Time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(10);

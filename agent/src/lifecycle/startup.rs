@@ -18,38 +18,39 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::transport::Channel;
 
-use crate::agent::{Agent, StartError};
+use super::agent::{Agent, StartError};
+use super::stored_state::{StoredState, live_replicas};
 use crate::app_logs::{AppLogs, Collector, LoggedAttempt};
-use crate::assignment_proofs::ProofFile;
 use crate::calls::CallServer;
-use crate::certificate_renewal::CertificateRenewal;
 use crate::clock::Clock;
 use crate::config::{AgentConfig, Links};
-use crate::containers::{ContainerRuntime, parse_container_id};
-use crate::controllers::ControllerList;
 use crate::data_plane::{DataPlane, SupervisorParts, Survivors, link_address};
 use crate::driver::{Driver, LeaderConnection, NodeInfo, VolumeWatch};
 use crate::event::DriverEvent;
-use crate::exit_watcher::ExitWatcher;
 use crate::failure_signal::FailureSignal;
 use crate::health::HealthChecker;
+use crate::identity::renewal::CertificateRenewal;
 use crate::identity::{CERTIFICATE_FILE, NodeIdentity};
 use crate::images::Images;
-use crate::job_queue::JobQueue;
-use crate::link_checks;
-use crate::log_attempts::{LogAttempt, LogAttempts};
-use crate::mounts::ReplicaMounts;
-use crate::node_meter::NodeMeter;
-use crate::node_resolver;
-use crate::pending_freezes::PendingFreezes;
-use crate::port_watcher::{self, PortWatcher};
-use crate::route_certificates::CertificateFollower;
-use crate::secrets::SecretCache;
-use crate::session::SessionClient;
+use crate::leader::assignment_proofs::ProofFile;
+use crate::leader::controllers::ControllerList;
+use crate::leader::route_certificates::CertificateFollower;
+use crate::leader::secrets::SecretCache;
+use crate::leader::session::SessionClient;
+use crate::leader::statistics::StatisticsSource;
+use crate::node::link_checks;
+use crate::node::meter::NodeMeter;
+use crate::node::resolver;
+use crate::replicas::containers::{ContainerRuntime, parse_container_id};
+use crate::replicas::exit_watcher::ExitWatcher;
+use crate::replicas::job_queue::JobQueue;
+use crate::replicas::log_attempts::{LogAttempt, LogAttempts};
+use crate::replicas::mounts::ReplicaMounts;
+use crate::replicas::pending_freezes::PendingFreezes;
+use crate::replicas::port_watcher;
+use crate::replicas::port_watcher::PortWatcher;
+use crate::replicas::swap_outs::SwapOuts;
 use crate::state_dir::StateDir;
-use crate::statistics::StatisticsSource;
-use crate::stored_state::{StoredState, live_replicas};
-use crate::swap_outs::SwapOuts;
 use crate::volumes::VolumeStore;
 use crate::worker::{self, Worker, core_exit};
 
@@ -340,7 +341,7 @@ impl Components {
             events: events.clone(),
             failure: failure.clone(),
         })?;
-        self.spawn_until_closing(node_resolver::follow(data_plane.clone(), self.config.name_servers.clone()));
+        self.spawn_until_closing(resolver::follow(data_plane.clone(), self.config.name_servers.clone()));
         self.spawn_until_closing(certificates.follow(leader.clone(), data_plane.clone()));
         if matches!(self.config.links, Links::Auto { .. }) {
             let controllers = self.controllers.clone();

@@ -7,13 +7,13 @@ use bellows_agent_core::{Bytes, CpuMilli, Record, ReplicaId, Resources, SpecDige
 use bellows_image::Store;
 use bellows_runtime::handle::AdoptedContainer;
 
-use crate::agent::StartError;
+use super::agent::StartError;
 use crate::app_logs::LoggedAttempt;
 use crate::config::AgentConfig;
-use crate::containers::{ContainerRuntime, parse_container_id};
 use crate::images::NodeStore;
-use crate::journal::Journal;
-use crate::spec_store::SpecStore;
+use crate::replicas::containers::{ContainerRuntime, parse_container_id};
+use crate::state_dir::journal::Journal;
+use crate::state_dir::spec_store::SpecStore;
 use crate::state_dir::{StateDir, StateVersion};
 use crate::volumes::VolumeStore;
 use crate::worker::log_failure;
@@ -86,7 +86,7 @@ impl StoredState {
     /// Gives running containers their claims, before a session can bring a call.
     fn claim_volumes(&self) {
         let live = live_replicas(&self.records);
-        crate::unmanaged::hold_volumes(&self.adopted, &live, &self.specs, &self.volumes);
+        super::unmanaged::hold_volumes(&self.adopted, &live, &self.specs, &self.volumes);
         for container in &self.adopted {
             let AdoptedContainer::Running(running) = container else { continue };
             let Some((replica, _)) = parse_container_id(&running.id) else { continue };

@@ -10,8 +10,8 @@ use bellows_runtime::handle::AdoptedContainer;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::containers::parse_container_id;
-use crate::spec_store::SpecStore;
+use crate::replicas::containers::parse_container_id;
+use crate::state_dir::spec_store::SpecStore;
 use crate::volumes::{UNMANAGED, VolumeStore};
 
 /// Claims the volumes of all `live` replicas without a running container, until every unmanaged container has ended. Which of these

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 use super::{SourceResult, tls};
 use crate::data_plane::DataPlane;
-use crate::launch::egress_targets;
+use crate::replicas::launch::egress_targets;
 
 /// A lookup blocks its thread, also after its reading has timed out.
 const MAX_LOOKUPS: usize = 128;

@@ -10,8 +10,8 @@ use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
+use super::job_queue::{Job, JobQueue};
 use crate::failure_signal::FailureSignal;
-use crate::job_queue::{Job, JobQueue};
 
 /// The epoll key of the `close` event. Attempts have keys from 1.
 const CLOSE_KEY: u64 = 0;

@@ -10,7 +10,7 @@ use bellows_proto::types::AppSpec;
 use bellows_runtime::handle::Error;
 use bellows_types::error_chain;
 
-use crate::containers::container_id;
+use super::containers::container_id;
 use crate::event::FreezeReply;
 
 pub(crate) enum Job {

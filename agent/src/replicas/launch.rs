@@ -12,8 +12,8 @@ use bellows_runtime::spec::EgressTarget;
 use bellows_runtime::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User, names};
 use bellows_types::app::access::parse_range;
 
-use crate::convert::single_run;
 use crate::images::ImageError;
+use crate::wire::convert::single_run;
 
 pub(crate) fn stop_signal(app: Option<&AppSpec>, of_image: Option<i32>) -> i32 {
     let declared = app.and_then(|app| format!("SIG{}", app.container.as_ref()?.stop_signal).parse().ok());
@@ -182,7 +182,8 @@ mod tests {
 
     fn spec_of(app: &AppSpec, image: &Image) -> ContainerSpec {
         let replica: ReplicaId = "1-2-3".parse().expect("a replica id");
-        container_spec(crate::containers::container_id(replica, 1), replica, "n1", app, image).expect("no other user")
+        container_spec(crate::replicas::containers::container_id(replica, 1), replica, "n1", app, image)
+            .expect("no other user")
     }
 
     #[test]

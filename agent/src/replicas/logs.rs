@@ -14,8 +14,8 @@ use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use tokio::io::unix::AsyncFd;
 
-use crate::containers::ContainerRuntime;
-use crate::convert::InvalidMessage;
+use super::containers::ContainerRuntime;
+use crate::wire::convert::InvalidMessage;
 
 /// Bytes read at a time, and so the largest chunk.
 const CHUNK_BYTES: usize = 64 << 10;

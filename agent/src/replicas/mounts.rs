@@ -19,9 +19,9 @@ use bellows_types::app::mounts::{SECRETS_FOLDER, fill_template};
 use bellows_types::error_chain;
 use nix::sys::signal::Signal;
 
-use crate::containers::{ContainerRuntime, container_id};
+use super::containers::{ContainerRuntime, container_id};
 use crate::images::Images;
-use crate::secrets::SecretCache;
+use crate::leader::secrets::SecretCache;
 use crate::volumes::VolumeStore;
 
 /// Updates that failed are repeated at this interval.

@@ -11,7 +11,7 @@ use bellows_agent_core::{Input, ReplicaId};
 use bellows_runtime::ContainerId;
 use tokio::sync::mpsc;
 
-use crate::containers::{ContainerRuntime, container_id};
+use super::containers::{ContainerRuntime, container_id};
 use crate::event::DriverEvent;
 use crate::failure_signal::FailureSignal;
 

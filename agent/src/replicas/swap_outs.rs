@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use crate::containers::{ContainerRuntime, container_id};
+use super::containers::{ContainerRuntime, container_id};
 use crate::failure_signal::propagate_panic;
 use crate::health::HealthChecker;
 

@@ -15,7 +15,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::spec_store::SpecStore;
+use super::spec_store::SpecStore;
 use crate::state_dir::{StateError, file_error, replace_file};
 
 /// The file is compacted when it exceeds this: 4 MiB are about 10,000 replicas started and ended.

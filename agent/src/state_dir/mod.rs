@@ -16,6 +16,8 @@
 //!   runtime/     owned by the container runtime
 //! ```
 
+pub(crate) mod journal;
+pub(crate) mod spec_store;
 mod version;
 
 use std::fs::{self, File, OpenOptions};

@@ -4,7 +4,8 @@ use bellows_agent_core::{Allowance, AppDemand, AppId, Fence, ReplicaId, SessionI
 use bellows_proto::{node as wire, types};
 use bellows_types::wire::{convert_all, convert_required};
 
-use crate::convert::{self, InvalidMessage};
+use super::convert;
+use super::convert::InvalidMessage;
 
 /// An update of the apps' entry points.
 pub(crate) struct EntrancePush {

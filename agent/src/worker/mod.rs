@@ -16,16 +16,16 @@ use bellows_types::error_chain;
 use tokio::sync::mpsc;
 
 use crate::app_logs::{AppLogs, LoggedAttempt};
-use crate::containers::{ContainerRuntime, container_id};
 use crate::event::{DriverEvent, FreezeReply};
-use crate::exit_watcher::ExitWatcher;
 use crate::failure_signal::FailureSignal;
 use crate::images::Images;
-use crate::job_queue::{Job, JobQueue};
-use crate::launch::{LOWEST_CPU_WEIGHT, container_limits, container_spec, startup_limits};
-use crate::log_attempts::LogAttempts;
-use crate::mounts::ReplicaMounts;
-use crate::node_limits;
+use crate::node::limits;
+use crate::replicas::containers::{ContainerRuntime, container_id};
+use crate::replicas::exit_watcher::ExitWatcher;
+use crate::replicas::job_queue::{Job, JobQueue};
+use crate::replicas::launch::{LOWEST_CPU_WEIGHT, container_limits, container_spec, startup_limits};
+use crate::replicas::log_attempts::LogAttempts;
+use crate::replicas::mounts::ReplicaMounts;
 
 /// This many acknowledged attempts keep their own log files, for readers that follow them. The apps' logs have the older output.
 const MAX_KEPT_LOGS: usize = 64;
@@ -167,7 +167,7 @@ impl Worker {
 
     fn stop(&self, replica: ReplicaId, attempt: u32, spec: Option<&AppSpec>) {
         let image = spec.and_then(|spec| self.images.ready(&spec.image_digest).ok());
-        let signal = crate::launch::stop_signal(spec, image.and_then(|image| image.config.stop_signal));
+        let signal = crate::replicas::launch::stop_signal(spec, image.and_then(|image| image.config.stop_signal));
         let id = container_id(replica, attempt);
         let sent = self.containers.signal(&id, signal);
         if sent.is_ok() {
@@ -251,7 +251,7 @@ impl Worker {
             }
         };
         let idle_slots = node.as_ref().map_or(0, |node| node.idle_slots);
-        let headroom = node_limits::headroom_with_disk(&self.state, idle_slots);
+        let headroom = limits::headroom_with_disk(&self.state, idle_slots);
         self.send(DriverEvent::Measured { samples, node, headroom });
     }
 }

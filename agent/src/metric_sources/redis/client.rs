@@ -18,8 +18,8 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::super::SourceResult;
-use super::super::dial::SourceStream;
+use crate::metric_sources::SourceResult;
+use crate::metric_sources::dial::SourceStream;
 
 /// Limit of all answers of one reading. Scans stop long before, so only single large jobs reach it.
 const MAX_RECEIVED_BYTES: usize = 16 << 20;

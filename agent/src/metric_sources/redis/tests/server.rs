@@ -11,9 +11,9 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
-use super::super::RedisReader;
-use super::super::client::{Dial, RedisClient};
 use crate::metric_sources::dial::SourceStream;
+use crate::metric_sources::redis::RedisReader;
+use crate::metric_sources::redis::client::{Dial, RedisClient};
 
 /// Each server has its own loopback address, so all can have one port.
 const PORT: u16 = 7379;
