@@ -15,7 +15,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::api::{self, Services, TokenUse};
+use crate::api::{self, TokenUse};
 use crate::auth::{ApiCall, RenewingCertificate};
 use crate::config::{ControllerConfig, PermittedOptions};
 use crate::driver::{ControllerError, KnownLeader};
@@ -24,6 +24,7 @@ use crate::identity::FOUNDER;
 use crate::listener::ClientListener;
 use crate::origin::Origin;
 use crate::peers::Peers;
+use crate::services::Services;
 use crate::startup::ControllerParts;
 use crate::state_dir::CREDENTIAL;
 use crate::tasks::{ProviderRunner, TaskRunner};
@@ -110,7 +111,7 @@ impl Controller {
         controller.spawn(services.history.clone().save_regularly());
         controller.spawn(api::spread_audit_records(services.clone()));
         controller.spawn(services.images.clone().maintain());
-        controller.spawn(api::record_samples(services.clone()));
+        controller.spawn(crate::telemetry::sampling::record_samples(services.clone()));
         if joined {
             controller.wait_for_promotion(&config).await?;
         }

@@ -1,7 +1,7 @@
 //! The live controller: clock, sockets and disk around the pure core (`bellows-core`) and the Raft member (`bellows-member`).
 //!
 //! ```text
-//!   api/ (gRPC: operator, nodes, members)  bellows-dashboard, monitoring/
+//!   api/ (gRPC: operators, agents, peers)  bellows-dashboard, monitoring/
 //!              |  Message, Question (bounded)       |
 //!              v                                    v
 //!   driver/  one loop, one writer: owns Core and Member
@@ -10,9 +10,9 @@
 //!   storage/ (own thread)          sessions, handlers
 //! ```
 //!
-//! `peers/` connects the members, `api/gate` checks each call and sends it to the leader, and `api/group` changes the members.
+//! `peers/` connects the members, `api/gate` checks each call and sends it to the leader, and `group/` changes the members.
 //! `images/` resolves, stores and replicates images. `calls` reaches the agents, and `tasks/` runs the slow work that the core orders.
-//! `api/pages` provides the dashboard with its data.
+//! `api/dashboard` provides the dashboard with its data, and `diagnosis/` finds what needs attention.
 //!
 //! All decisions about nodes and replicas are made in the core.
 
@@ -26,8 +26,10 @@ mod cluster_key;
 mod config;
 mod controller;
 mod convert;
+mod diagnosis;
 mod driver;
 mod error;
+mod group;
 mod history;
 mod identity;
 mod images;
@@ -38,6 +40,7 @@ mod monitoring;
 mod origin;
 mod peers;
 pub mod recovery;
+mod services;
 mod startup;
 mod state_dir;
 mod status;

@@ -13,12 +13,13 @@ use rustls::server::ResolvesServerCert;
 use rustls::sign::SingleCertAndKey;
 use tokio::net::TcpListener;
 
-use crate::api::{Gate, Services};
+use crate::api::Gate;
 use crate::auth::{CallerConnection, RenewingCertificate, bearer_account, certified_key};
 use crate::config::ControllerConfig;
 use crate::error::StartError;
 use crate::listener::ClientListener;
 use crate::monitoring::{self, CertificateEnd, MetricsSource};
+use crate::services::Services;
 
 pub(crate) struct WebServer {
     listener: ClientListener,

@@ -1,51 +1,13 @@
-//! The gRPC services, all on one port. Handlers validate and convert requests, call the driver and convert its answers.
+//! The gRPC services, all on one port, by who calls them. Handlers validate and convert requests, call the driver and
+//! convert its answers.
 
-mod access;
-mod app_log;
-mod arguments;
-mod backup;
-mod certificates;
-mod executions;
-mod freeze;
+mod agents;
+mod dashboard;
 mod gate;
-mod group;
-mod images;
-mod join;
-mod kill;
-mod last_log_line;
-mod links;
-mod lists;
-mod login;
-mod logs;
-mod members;
-mod node_changes;
-mod nodes;
-mod nodes_router;
-mod operations;
-mod operator;
-mod orphans;
-mod page_host;
-mod pages;
-mod pools;
-mod problems;
-mod releases;
-mod renewal;
-mod request_problems;
-mod requests;
-mod runs;
-mod sampling;
-mod scaling;
-mod secrets;
+mod operators;
+mod peers;
 mod server;
-mod session;
-mod settings;
-mod stats;
-mod streams;
-mod token;
-mod volumes;
 
-pub(crate) use gate::{Gate, REPLICA_METRICS_PATH, spread_audit_records};
-pub(crate) use group::GroupService;
-pub(crate) use sampling::record_samples;
-pub(crate) use server::{Services, gate, serve};
-pub(crate) use token::{TokenUse, create_token};
+pub(crate) use gate::{Gate, Pacer, REPLICA_METRICS_PATH, spread_audit_records};
+pub(crate) use operators::write::token::{TokenUse, create_token};
+pub(crate) use server::{gate, serve};

@@ -8,19 +8,19 @@ use tokio::sync::Mutex;
 use tonic::{Request, Response, Status, Streaming};
 use wire::members_server::Members;
 
-use super::Services;
 use crate::auth::member_of;
 use crate::images::blobs;
 use crate::peers::SnapshotReceiver;
+use crate::services::Services;
 use crate::status::ResponseStream;
 
-pub(super) struct MemberService {
+pub(crate) struct MemberService {
     services: Services,
     snapshot: Mutex<SnapshotReceiver>,
 }
 
 impl MemberService {
-    pub(super) fn new(services: Services) -> Self {
+    pub(crate) fn new(services: Services) -> Self {
         Self { services, snapshot: Mutex::default() }
     }
 

@@ -6,33 +6,20 @@ use std::time::Duration;
 use bellows_member::MAX_COMMAND_BYTES;
 use bellows_proto::access::access_server::AccessServer;
 use bellows_proto::member::members_server::MembersServer;
-use bellows_proto::node::MemberAddresses;
 use bellows_proto::operator::operator_server::OperatorServer;
-use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::server::HealthReporter;
 
-use super::GroupService;
-use super::access::AccessService;
-use super::gate::{Gate, Pacer};
-use super::members::MemberService;
-use super::nodes::NodeService;
-use super::nodes_router::NodesRouter;
-use super::operator::OperatorService;
-use crate::admin_credential::AdminCredential;
-use crate::calls::CallHub;
-use crate::certificates::CertificateHub;
-use crate::clock::Clock;
-use crate::driver::Handle;
+use super::agents::router::NodesRouter;
+use super::agents::service::NodeService;
+use super::gate::Gate;
+use super::operators::access::AccessService;
+use super::operators::service::OperatorService;
+use super::peers::MemberService;
 use crate::error::StartError;
-use crate::history::History;
-use crate::identity::MemberIdentity;
-use crate::images::ImageService;
 use crate::listener::ClientListener;
-use crate::peers::Peers;
-use crate::tasks::Uploads;
-use crate::telemetry::Telemetry;
+use crate::services::Services;
 
 /// A peer that disappears is noticed after an interval and a timeout: 4 s, less than the 5 s in which a lost node must be noticed.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,28 +28,6 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// All apps of one `apply`, including unchanged ones.
 const MAX_REQUEST_BYTES: usize = 64 << 20;
 const MAX_ACCESS_REQUEST_BYTES: usize = 64 << 10;
-
-/// Shared by all handlers.
-#[derive(Clone)]
-pub(crate) struct Services {
-    pub(crate) driver: Handle,
-    pub(crate) identity: Arc<MemberIdentity>,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) group: Arc<GroupService>,
-    pub(crate) history: Arc<History>,
-    pub(crate) images: Arc<ImageService>,
-    pub(crate) clock: Clock,
-    pub(crate) calls: CallHub,
-    pub(crate) telemetry: Arc<Telemetry>,
-    pub(crate) uploads: Uploads,
-    pub(crate) certificates: CertificateHub,
-    pub(crate) addresses: watch::Receiver<MemberAddresses>,
-    pub(crate) pacer: Arc<Pacer>,
-    pub(crate) admin_credential: Arc<AdminCredential>,
-    pub(crate) certificate_life: Duration,
-    /// See `ControllerConfig::range`.
-    pub(crate) range: Option<bellows_types::ClusterRange>,
-}
 
 pub(crate) fn gate(services: &Services) -> Result<(Gate, HealthReporter), StartError> {
     let reflection = tonic_reflection::server::Builder::configure()

@@ -9,18 +9,20 @@ use bellows_types::{AppId, NodeId};
 use futures_util::future::join_all;
 use tokio_stream::StreamExt;
 
-use super::logs::logged_app;
 use crate::calls::{CallBody, CallHub, ReplyBody};
 use crate::driver::Handle;
+use bellows_core::model::grant::AccessTarget;
+use bellows_proto::node::LoggedApp;
+use bellows_types::ReplicaId;
 
 /// Bounds the calls to agents for one list of apps.
 const MAX_APPS: usize = 50;
 /// An agent that does not answer must not delay the list.
-pub(super) const TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_CHARACTERS: usize = 200;
 
 /// Leaves a reason unchanged when the log cannot be read in time.
-pub(super) async fn add_last_log_lines(driver: &Handle, calls: &CallHub, apps: &mut [App]) {
+pub(crate) async fn add_last_log_lines(driver: &Handle, calls: &CallHub, apps: &mut [App]) {
     let reasons = apps.iter_mut().filter_map(|app| Some((AppId(app.id), app.reason.as_mut()?)));
     let failing =
         reasons.filter(|(_, reason)| matches!(reason.code.as_str(), "failing" | "run_failed" | "trial_failing"));
@@ -35,7 +37,7 @@ pub(super) async fn add_last_log_lines(driver: &Handle, calls: &CallHub, apps: &
     join_all(reads).await;
 }
 
-pub(super) async fn of_app(driver: &Handle, calls: &CallHub, app: AppId) -> Option<String> {
+pub(crate) async fn of_app(driver: &Handle, calls: &CallHub, app: AppId) -> Option<String> {
     let read = move |core: &Core| {
         let (replica, node) = core.view().failed_replica(app)?;
         let app = logged_app(core, replica);
@@ -57,5 +59,13 @@ async fn of_attempt(calls: &CallHub, node: NodeId, call: LogsCall) -> Option<Str
         if let Some(line) = text.lines().map(str::trim).rfind(|line| !line.is_empty()) {
             return Some(line.chars().filter(|c| !c.is_control()).take(MAX_CHARACTERS).collect());
         }
+    }
+}
+
+/// Returns the app in whose log a replica's lines are.
+pub(crate) fn logged_app(core: &Core, replica: ReplicaId) -> Option<LoggedApp> {
+    match core.view().target_of(core.view().locate(replica)?.0) {
+        AccessTarget::App(tenant, name) => Some(LoggedApp { tenant: tenant.to_owned(), name: name.to_owned() }),
+        _ => None,
     }
 }

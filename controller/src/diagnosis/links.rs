@@ -13,7 +13,7 @@ use crate::telemetry::TelemetryState;
 const MAX_NAMES: usize = 3;
 
 /// Returns the links that fail although both nodes are connected to the leader, by the node that is not reached.
-pub(super) fn broken_links(core: &Core, telemetry: &TelemetryState) -> BTreeMap<NodeId, Vec<BrokenLink>> {
+pub(crate) fn broken_links(core: &Core, telemetry: &TelemetryState) -> BTreeMap<NodeId, Vec<BrokenLink>> {
     let connected = |node| core.state()?.node(node).filter(|status| status.live_session().is_some() && !status.late);
     let mut broken = BTreeMap::<_, Vec<_>>::new();
     for (from, server) in telemetry.servers.iter().filter(|(from, _)| connected(**from).is_some()) {
@@ -30,7 +30,7 @@ pub(super) fn broken_links(core: &Core, telemetry: &TelemetryState) -> BTreeMap<
 }
 
 /// Returns cause and remedy if other nodes cannot reach the replicas of this one.
-pub(super) fn problem(status: &NodeStatus, broken: &[BrokenLink], has_peers: bool) -> Option<(String, String)> {
+pub(crate) fn problem(status: &NodeStatus, broken: &[BrokenLink], has_peers: bool) -> Option<(String, String)> {
     let address = &status.facts.ingress;
     if address.is_empty() {
         let cause = "it has no address for other nodes, so requests that arrive there do not reach its replicas";

@@ -11,9 +11,9 @@ use bellows_types::reason::{Reason, count};
 use bellows_types::{AppId, ExitStatus};
 use tonic::Status;
 
-use super::Services;
 use super::request_problems::RequestProblems;
 use crate::history::History;
+use crate::services::Services;
 use crate::telemetry::TelemetryState;
 
 /// Less than the 30 days at which ACME clients usually renew.
@@ -23,7 +23,7 @@ const MAKE_ROOM: &str = "free disk space, for example with `bellows image prune`
 const BREAK_THE_LOOP: &str = "let one of these apps listen and become ready before it calls the next";
 
 /// A grant with a tenant gets only the problems of its apps.
-pub(super) async fn list(services: &Services, grant: Grant) -> Result<Vec<ClusterProblem>, Status> {
+pub(crate) async fn list(services: &Services, grant: Grant) -> Result<Vec<ClusterProblem>, Status> {
     let mut problems = Vec::new();
     let members = if grant.tenant.is_none() { services.group.list().await?.members } else { Vec::new() };
     for member in members {
@@ -220,7 +220,7 @@ fn call_loop(core: &Core, telemetry: &TelemetryState, app: AppId) -> Option<Stri
 }
 
 /// Adds request rates, and a reason for apps whose replicas have no names or whose calls are refused.
-pub(super) fn add_statistics(services: &Services, apps: &mut [App]) {
+pub(crate) fn add_statistics(services: &Services, apps: &mut [App]) {
     let telemetry = services.telemetry.lock();
     for app in apps {
         let Some(counters) = telemetry.apps.get(&AppId(app.id)) else { continue };
@@ -251,7 +251,7 @@ fn add_reason(app: &mut App, code: &str, text: String) {
     }
 }
 
-pub(super) async fn explain_calls(
+pub(crate) async fn explain_calls(
     services: &Services,
     tenant: String,
     name: String,

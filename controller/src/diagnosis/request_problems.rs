@@ -7,10 +7,10 @@ use bellows_core::model::App;
 use bellows_dashboard::AppSample;
 use bellows_types::Millis;
 
-use super::sampling::earlier_responses;
 use crate::history::History;
 use crate::telemetry::AppCounters;
 use crate::telemetry::recent::{HighErrors, faster_before_ms};
+use crate::telemetry::sampling::earlier_responses;
 
 /// The default of the alert `BellowsHighLatency`.
 const SLOW_MS: f32 = 2_000.0;
@@ -18,23 +18,23 @@ const SLOW_MS: f32 = 2_000.0;
 const SLOW_WHEN_THROTTLED_MS: f32 = 1_000.0;
 const REFUSAL_SHOWN_FOR: Millis = Millis(60_000);
 
-pub(super) struct RequestProblems<'a> {
-    pub(super) core: &'a Core,
-    pub(super) history: &'a History,
-    pub(super) app: &'a App,
+pub(crate) struct RequestProblems<'a> {
+    pub(crate) core: &'a Core,
+    pub(crate) history: &'a History,
+    pub(crate) app: &'a App,
     /// As commands take it.
-    pub(super) name: &'a str,
-    pub(super) counters: Option<&'a AppCounters>,
+    pub(crate) name: &'a str,
+    pub(crate) counters: Option<&'a AppCounters>,
 }
 
 impl RequestProblems<'_> {
-    pub(super) fn closed_port(&self) -> Option<String> {
+    pub(crate) fn closed_port(&self) -> Option<String> {
         let (node, problem) = self.counters?.listen_failure()?;
         Some(format!("node {} {problem}", self.core.model().node_name(node)))
     }
 
     /// A stall comes first, because the errors that follow it are only its time-outs.
-    pub(super) fn failure(&self) -> Option<(String, String)> {
+    pub(crate) fn failure(&self) -> Option<(String, String)> {
         self.stall().or_else(|| self.errors()).or_else(|| self.refusals())
     }
 
@@ -86,7 +86,7 @@ impl RequestProblems<'_> {
     }
 
     /// An app that has always been slow is left out, unless its CPU limit is the cause.
-    pub(super) fn slowness(&self) -> Option<(String, String)> {
+    pub(crate) fn slowness(&self) -> Option<(String, String)> {
         if !self.counters?.recent.is_often_above(Instant::now(), SLOW_WHEN_THROTTLED_MS) {
             return None;
         }

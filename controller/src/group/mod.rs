@@ -90,7 +90,7 @@ impl GroupService {
     }
 
     /// Makes the first release refuse the state directory, instead of dropping the secrets, mounts and names that it does not know.
-    pub(super) async fn lock_out_first_release(&self) -> Result<(), Status> {
+    pub(crate) async fn lock_out_first_release(&self) -> Result<(), Status> {
         match self.driver.read(|core| core.model().group.version).await? {
             0 => self.save_identity().await,
             _ => Ok(()),
@@ -113,14 +113,14 @@ impl GroupService {
         blocking(move || identity.save()).await.map_err(|error| Status::failed_precondition(error_chain(&error)))
     }
 
-    pub(super) async fn add_token(&self, by: &ApiCall, hash: String, token: MemberToken) -> Result<(), Status> {
+    pub(crate) async fn add_token(&self, by: &ApiCall, hash: String, token: MemberToken) -> Result<(), Status> {
         let description = "a token for a controller was created".to_owned();
         self.update(by.requester.clone(), |group| group.add_token(hash, token, self.clock.now()).map(|()| description))
             .await
             .map(drop)
     }
 
-    pub(super) async fn remove_token(&self, by: &ApiCall, hash: &str) -> Result<(), Status> {
+    pub(crate) async fn remove_token(&self, by: &ApiCall, hash: &str) -> Result<(), Status> {
         let remove = |group: &mut GroupState| {
             group.tokens.remove(hash);
             Ok("a token for a controller was revoked".to_owned())
@@ -128,7 +128,7 @@ impl GroupService {
         self.update(by.requester.clone(), remove).await.map(drop)
     }
 
-    pub(super) async fn join(&self, request: JoinMemberRequest) -> Result<JoinMemberResponse, Status> {
+    pub(crate) async fn join(&self, request: JoinMemberRequest) -> Result<JoinMemberResponse, Status> {
         let JoinMemberRequest { token, certificate_request_der, address, feature_level } = request;
         if address.contains(',')
             || !address.parse::<http::uri::Authority>().is_ok_and(|address| address.port().is_some())
@@ -147,7 +147,7 @@ impl GroupService {
         Ok(JoinMemberResponse { id, group: self.identity.group, cluster_keys, sealed_authority })
     }
 
-    pub(super) async fn remove(&self, by: &ApiCall, id: u64) -> Result<(), Status> {
+    pub(crate) async fn remove(&self, by: &ApiCall, id: u64) -> Result<(), Status> {
         let description = format!("controller m{id} removed");
         self.update(by.requester.clone(), |group| {
             group.remove(id, self.peers.id, &self.observed()).map(|()| description)
@@ -156,7 +156,7 @@ impl GroupService {
         .map(drop)
     }
 
-    pub(super) async fn update_settings(
+    pub(crate) async fn update_settings(
         &self,
         by: &ApiCall,
         add: PermittedOptions,

@@ -150,8 +150,8 @@ pub(crate) fn merge_signals(records: &[&[u8]]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{LIMITS, Series};
     use super::*;
+    use crate::history::{LIMITS, Series};
 
     #[test]
     fn full_records_keep_the_first_apps_and_fit_into_their_series() {

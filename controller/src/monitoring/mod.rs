@@ -16,8 +16,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use prometheus::Registry;
 
-use crate::api::{REPLICA_METRICS_PATH, Services};
+use crate::api::REPLICA_METRICS_PATH;
 use crate::driver::Metrics;
+use crate::services::Services;
 
 pub const MONITORING_PATHS: [&str; 5] = ["/metrics", "/targets", "/health", "/replica-targets", REPLICA_METRICS_PATH];
 

@@ -24,8 +24,8 @@ use tonic::Status;
 use super::MonitoringState;
 use super::app_metrics::ObservedApp;
 use super::families::{Families, Labels};
-use crate::api::Services;
 use crate::driver::Gauges;
+use crate::services::Services;
 use crate::telemetry::ServerState;
 
 /// Those with a problem come first.

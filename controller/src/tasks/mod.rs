@@ -17,10 +17,10 @@ use tonic::{Code, Status};
 pub(crate) use uploads::{DataStream, Uploads};
 pub(crate) use volumes::{data_of, size_of};
 
-use crate::api::GroupService;
 use crate::calls::CallHub;
 use crate::certificates::{CertificateHub, read_secrets, run_acme_step};
 use crate::driver::{Handle, TaskOrder};
+use crate::group::GroupService;
 
 #[derive(Clone)]
 pub(crate) struct TaskRunner {

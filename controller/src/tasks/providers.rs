@@ -12,8 +12,9 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 use tonic::Status;
 
-use crate::api::{Services, TokenUse, create_token};
+use crate::api::{TokenUse, create_token};
 use crate::auth::ApiCall;
+use crate::services::Services;
 
 /// The keys of 10,000 servers take half of it.
 const MAX_OUTPUT_BYTES: usize = 1 << 20;

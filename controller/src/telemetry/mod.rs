@@ -3,6 +3,7 @@
 pub(crate) mod recent;
 pub(crate) mod responses;
 pub(crate) mod samples;
+pub(crate) mod sampling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

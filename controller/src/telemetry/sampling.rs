@@ -9,9 +9,9 @@ use bellows_core::view::usage::AppUsage;
 use bellows_dashboard::{AppSample, CLUSTER, SampleResolution, SignalSample, UsageSample};
 use bellows_types::{AppId, Bytes, CpuMilli, NodeId};
 
-use super::Services;
 use crate::history::usage::{SignalKey, encode_signals, encode_usage, merge_signals, merge_usage};
 use crate::history::{History, Series};
+use crate::services::Services;
 use crate::telemetry::recent::EarlierResponses;
 use crate::telemetry::samples::{Sampler, encode, find_sample, merge};
 
@@ -19,20 +19,20 @@ use crate::telemetry::samples::{Sampler, encode, find_sample, merge};
 const READINGS_PER_SAMPLE: u32 = 5;
 
 /// One kind of samples, in both resolutions.
-pub(super) struct SampleKind {
+pub(crate) struct SampleKind {
     fine: Series,
     coarse: Series,
     merge: fn(&[&[u8]]) -> Vec<u8>,
 }
 
-pub(super) const REQUESTS: SampleKind = SampleKind { fine: Series::FineSamples, coarse: Series::CoarseSamples, merge };
-pub(super) const USAGE: SampleKind =
+pub(crate) const REQUESTS: SampleKind = SampleKind { fine: Series::FineSamples, coarse: Series::CoarseSamples, merge };
+pub(crate) const USAGE: SampleKind =
     SampleKind { fine: Series::FineUsage, coarse: Series::CoarseUsage, merge: merge_usage };
-pub(super) const SIGNALS: SampleKind =
+pub(crate) const SIGNALS: SampleKind =
     SampleKind { fine: Series::FineSignals, coarse: Series::CoarseSignals, merge: merge_signals };
 
 impl SampleKind {
-    pub(super) fn series(&self, resolution: SampleResolution) -> Series {
+    pub(crate) fn series(&self, resolution: SampleResolution) -> Series {
         match resolution {
             SampleResolution::Fine => self.fine,
             SampleResolution::Coarse => self.coarse,
@@ -122,7 +122,7 @@ fn add_record(history: &History, kind: &SampleKind, now_unix_ms: u64, record: Ve
 }
 
 /// Returns the app's responses of the last day, also those under earlier leaders. Fine samples are used as far as they reach.
-pub(super) fn earlier_responses(
+pub(crate) fn earlier_responses(
     history: &History,
     app: AppId,
     latency_ms: fn(&AppSample) -> f32,

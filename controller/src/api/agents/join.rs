@@ -8,11 +8,11 @@ use bellows_types::wire::{InvalidField, check_text};
 use bellows_types::{ClusterRange, error_chain};
 use tonic::Status;
 
-use super::Services;
 use crate::auth::{CREDENTIAL_LIFE, hash_secret};
 use crate::clock::wall_clock;
 use crate::convert::check_labels;
 use crate::driver::Query;
+use crate::services::Services;
 use crate::status::accepted;
 
 /// Length limit of a DNS label.
@@ -23,7 +23,7 @@ const MAX_MACHINE_BYTES: usize = 128;
 const MAX_TOKEN_BYTES: usize = 256;
 
 /// Validates everything before the node is committed, so that a rejected request changes nothing.
-pub(super) async fn join(services: &Services, request: wire::JoinRequest) -> Result<wire::JoinResponse, Status> {
+pub(crate) async fn join(services: &Services, request: wire::JoinRequest) -> Result<wire::JoinResponse, Status> {
     check_protocol(request.protocol)?;
     check_name(&request.name)?;
     check_text("machine", &request.machine, MAX_MACHINE_BYTES)?;
@@ -71,7 +71,7 @@ async fn cluster_range(services: &Services, by: Requester, used: &[String]) -> R
     chosen().await
 }
 
-pub(super) fn check_protocol(protocol: u32) -> Result<(), Status> {
+pub(crate) fn check_protocol(protocol: u32) -> Result<(), Status> {
     let known = bellows_proto::PROTOCOL;
     if protocol == known {
         return Ok(());
@@ -82,7 +82,7 @@ pub(super) fn check_protocol(protocol: u32) -> Result<(), Status> {
 }
 
 /// Accepts names that can be part of a host name.
-pub(super) fn check_name(name: &str) -> Result<(), Status> {
+pub(crate) fn check_name(name: &str) -> Result<(), Status> {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.');
     let valid = !name.is_empty() && name.len() <= MAX_NAME_BYTES && name.bytes().all(allowed);
     match valid && !name.starts_with(['-', '.']) && !name.ends_with(['-', '.']) {

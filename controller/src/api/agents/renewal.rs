@@ -4,11 +4,11 @@ use bellows_proto::node::{RenewCertificateRequest, RenewCertificateResponse};
 use bellows_types::error_chain;
 use tonic::Status;
 
-use super::Services;
 use crate::clock::wall_clock;
+use crate::services::Services;
 
 /// A repeated request gains nothing, because the new certificate is of no use without the node's key.
-pub(super) async fn renew(
+pub(crate) async fn renew(
     services: &Services,
     request: RenewCertificateRequest,
 ) -> Result<RenewCertificateResponse, Status> {

@@ -8,7 +8,7 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
 
-use super::nodes::NodeService;
+use super::service::NodeService;
 
 /// A node's session carries its inventory: 100,000 replicas with 500 bytes each have 50 MB.
 const MAX_SESSION_MESSAGE_BYTES: usize = 64 << 20;
@@ -18,13 +18,13 @@ const MAX_REQUEST_BYTES: usize = 8 << 10;
 /// Serves the calls of agents. tonic decodes the message of a unary call before its handler can check the caller, so unary calls have a low limit.
 /// Streaming calls check the caller before they read the first message.
 #[derive(Clone)]
-pub(super) struct NodesRouter {
+pub(crate) struct NodesRouter {
     unary: NodesServer<NodeService>,
     streaming: NodesServer<NodeService>,
 }
 
 impl NodesRouter {
-    pub(super) fn new(service: &NodeService) -> Self {
+    pub(crate) fn new(service: &NodeService) -> Self {
         let server = |limit| NodesServer::new(service.clone()).max_decoding_message_size(limit);
         Self { unary: server(MAX_REQUEST_BYTES), streaming: server(MAX_SESSION_MESSAGE_BYTES) }
     }

@@ -8,13 +8,15 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use wire::nodes_server::Nodes;
 
-use super::gate::find_leader;
-use super::{GroupService, Services, join, renewal, session};
+use super::{join, renewal, session};
+use crate::api::gate::find_leader;
 use crate::auth::{AuditNotes, node_of};
+use crate::group::GroupService;
+use crate::services::Services;
 use crate::status::ResponseStream;
 
 #[derive(Clone)]
-pub(super) struct NodeService(pub(super) Services);
+pub(crate) struct NodeService(pub(crate) Services);
 
 impl NodeService {
     /// Also rejects removed nodes, whose certificates are still valid.

@@ -29,7 +29,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit of the ids of a machine, a boot and an agent process.
 const MAX_IDENTITY_BYTES: usize = 128;
 
-pub(super) fn serve(
+pub(crate) fn serve(
     driver: Handle,
     identity: Arc<MemberIdentity>,
     node: NodeId,

@@ -12,11 +12,12 @@ use bellows_proto::operator::Event;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::gate::{AuditEntry, CallOrigin, find_leader, revoked};
-use super::pages::VisitorSource;
-use super::{Services, last_log_line};
+use super::source::VisitorSource;
+use crate::api::gate::{AuditEntry, CallOrigin, find_leader, revoked};
 use crate::auth::{ApiCall, AuditNotes, Caller};
+use crate::diagnosis::last_log_line;
 use crate::driver::Query;
+use crate::services::Services;
 
 /// In calls, for the rate limit.
 const PAGE_COST: u32 = 4;
@@ -97,7 +98,7 @@ fn origin_of(request: &PageRequest) -> CallOrigin {
 }
 
 impl Services {
-    pub(super) async fn render_page(&self, request: PageRequest) -> Result<PageContent, Status> {
+    pub(crate) async fn render_page(&self, request: PageRequest) -> Result<PageContent, Status> {
         let origin = origin_of(&request);
         let mut entry = AuditEntry::new(self, &origin, &request.path);
         entry.is_audited = request.is_action;

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 
 use bellows_core::model::SealedSecret;
 
-use super::Services;
+use crate::services::Services;
 
 const VALID_MS: u64 = 120_000;
 
 impl Services {
-    pub(super) fn login_urls(&self, account: &str) -> Vec<String> {
+    pub(crate) fn login_urls(&self, account: &str) -> Vec<String> {
         let mut members: Vec<_> = self.peers.reachable().into_values().collect();
         members.sort_by_key(|member| member.id != self.peers.id);
         let urls = members.into_iter().filter_map(|member| {
@@ -30,7 +30,7 @@ impl Services {
     }
 
     /// Returns the account's id for a token that has not expired.
-    pub(super) fn check_login(&self, token: &[u8]) -> Option<String> {
+    pub(crate) fn check_login(&self, token: &[u8]) -> Option<String> {
         let text = self.identity.cluster_key.unseal(&purpose(self.peers.id), &SealedSecret(token.to_vec()))?;
         let (expires, account) = str::from_utf8(&text).ok()?.split_once(' ')?;
         (self.peers.own().clock_unix_ms < expires.parse().ok()?).then(|| account.to_owned())

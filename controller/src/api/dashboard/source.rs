@@ -16,17 +16,19 @@ use bellows_types::{AppId, NodeId, ReplicaId, Timestamp};
 use tokio_stream::StreamExt;
 use tonic::Status;
 
-use super::sampling::{REQUESTS, SIGNALS, USAGE};
-use super::{Services, last_log_line, problems, streams};
+use crate::api::operators::read::streams;
 use crate::auth::ApiCall;
 use crate::calls::{CallBody, ReplyBody};
+use crate::diagnosis::{last_log_line, problems};
 use crate::history::usage::{SignalKey, find_signal, find_usage};
+use crate::services::Services;
 use crate::telemetry::samples::find_sample;
+use crate::telemetry::sampling::{REQUESTS, SIGNALS, USAGE};
 
 /// The controller as one visitor may see it.
-pub(super) struct VisitorSource<'s> {
-    pub(super) services: &'s Services,
-    pub(super) by: ApiCall,
+pub(crate) struct VisitorSource<'s> {
+    pub(crate) services: &'s Services,
+    pub(crate) by: ApiCall,
 }
 
 #[tonic::async_trait]

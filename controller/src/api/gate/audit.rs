@@ -8,9 +8,9 @@ use bellows_registry::blocking;
 use tonic::{Code, Status};
 
 use super::origin::CallOrigin;
-use crate::api::Services;
 use crate::auth::{AuditNotes, Caller};
 use crate::history::History;
+use crate::services::Services;
 
 const MAX_CHARACTERS: usize = 500;
 /// Under load, the records of this time are sent together.

@@ -13,8 +13,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::pacing::PacedCall;
-use crate::api::Services;
 use crate::auth::Caller;
+use crate::services::Services;
 use crate::status::stopping;
 
 /// Keeps the call open for as long as the body lives. The bytes of streams, such as images and logs, are free.

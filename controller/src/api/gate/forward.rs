@@ -11,8 +11,8 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::ServiceExt;
 
-use crate::api::Services;
 use crate::peers::PeerCalls;
+use crate::services::Services;
 
 /// Most elections end within this time. After it, the client tries another member, because this one may be cut off.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(800);

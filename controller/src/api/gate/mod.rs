@@ -30,8 +30,8 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 
-use super::Services;
 use crate::auth::{ApiCall, AuditNotes, Caller, CallerConnection, connection_of, member_of, node_of};
+use crate::services::Services;
 use crate::status::status_of_refusal;
 
 /// In calls, for the rate limit.

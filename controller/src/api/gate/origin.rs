@@ -5,8 +5,8 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 use tonic::Status;
 
-use crate::api::Services;
 use crate::auth::{Caller, CallerConnection, bearer_account, member_of};
+use crate::services::Services;
 
 /// Marks a forwarded call. Leaders of earlier releases give all rights to the name in it, so it is empty except for the first admin.
 pub(crate) const FORWARDED_HEADER: &str = "bellows-forwarded-for";

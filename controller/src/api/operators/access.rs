@@ -11,11 +11,12 @@ use bellows_types::{Millis, error_chain};
 use tonic::{Request, Response, Status};
 use wire::access_server::Access;
 
-use super::gate::credential_label;
-use super::operator::GrpcAnswer;
-use super::{Services, streams};
+use super::read::streams;
+use super::service::GrpcAnswer;
+use crate::api::gate::credential_label;
 use crate::auth::{ApiCall, new_api_token};
 use crate::convert::access::{account_from_wire, account_to_wire, quota_from_wire, quota_to_wire};
+use crate::services::Services;
 use crate::status::ResponseStream;
 
 const DAY_MS: u64 = 86_400_000;
@@ -23,7 +24,7 @@ const USER_VALID_MS: u64 = 365 * DAY_MS;
 const TOKEN_VALID_MS: u64 = 90 * DAY_MS;
 const MAX_VALID_MS: u64 = 3_650 * DAY_MS;
 
-pub(super) struct AccessService(pub(super) Services);
+pub(crate) struct AccessService(pub(crate) Services);
 
 #[tonic::async_trait]
 impl Access for AccessService {
@@ -133,7 +134,7 @@ fn note(by: &ApiCall, account: &Account) {
 }
 
 impl Services {
-    pub(super) async fn change_access(&self, by: &ApiCall, change: AccessChange) -> Result<(), Status> {
+    pub(crate) async fn change_access(&self, by: &ApiCall, change: AccessChange) -> Result<(), Status> {
         self.preview(by, "", change.clone().into()).await?;
         self.group.lock_out_first_release().await?;
         self.request(by, "", change.into()).await.map(drop)

@@ -13,7 +13,7 @@ use crate::auth::ApiCall;
 /// Limit of the names of apps, nodes and images. The core validates their characters.
 const MAX_NAME_BYTES: usize = 512;
 
-pub(super) fn check_name(field: &str, text: String) -> Result<String, Status> {
+pub(crate) fn check_name(field: &str, text: String) -> Result<String, Status> {
     if text.is_empty() {
         return Err(InvalidField::new(field, "is empty").into());
     }
@@ -21,7 +21,7 @@ pub(super) fn check_name(field: &str, text: String) -> Result<String, Status> {
     Ok(text)
 }
 
-pub(super) fn check_dns_label(field: &str, text: &str) -> Result<(), Status> {
+pub(crate) fn check_dns_label(field: &str, text: &str) -> Result<(), Status> {
     if !is_name(text) {
         return Err(InvalidField::new(field, format!("is not a valid name; {NAME_RULE}")).into());
     }
@@ -31,7 +31,7 @@ pub(super) fn check_dns_label(field: &str, text: &str) -> Result<(), Status> {
 /// Each function adds its object to the audit record, and checks that the caller may use it.
 impl ApiCall {
     /// Returns the tenant and the name of an app.
-    pub(super) fn app(&self, tenant: String, name: String) -> Result<(String, String), Status> {
+    pub(crate) fn app(&self, tenant: String, name: String) -> Result<(String, String), Status> {
         let tenant = check_name("tenant", self.tenant_or_default(tenant))?;
         let name = check_name("app", name)?;
         self.notes.object(Some(&tenant), format!("app {tenant}/{name}"));
@@ -39,7 +39,7 @@ impl ApiCall {
     }
 
     /// Returns the key of a secret or a volume.
-    pub(super) fn key(&self, kind: &str, tenant: String, name: &str) -> Result<String, Status> {
+    pub(crate) fn key(&self, kind: &str, tenant: String, name: &str) -> Result<String, Status> {
         let tenant = self.tenant_or_default(tenant);
         check_dns_label("tenant", &tenant)?;
         check_dns_label("name", name)?;
@@ -48,12 +48,12 @@ impl ApiCall {
     }
 
     /// Admission checks the permission, which depends on the kind of orphan.
-    pub(super) fn orphan(&self, id: String) -> Result<String, Status> {
+    pub(crate) fn orphan(&self, id: String) -> Result<String, Status> {
         check_name("orphan", id).inspect(|id| self.notes.object(tenant_of_replaced_data(id), format!("orphan {id}")))
     }
 
     /// Returns the name of a node or of another object of the cluster.
-    pub(super) fn cluster_object(&self, kind: &str, name: String) -> Result<String, Status> {
+    pub(crate) fn cluster_object(&self, kind: &str, name: String) -> Result<String, Status> {
         let name = check_name(kind, name)?;
         self.notes.object(None, format!("{kind} {name}"));
         self.check(AccessTarget::Cluster).map(|()| name)

@@ -7,39 +7,39 @@ use bellows_types::wire::check_text;
 use bellows_types::{NodeId, ReplicaId};
 use tonic::Status;
 
-use super::Services;
 use crate::auth::ApiCall;
 use crate::calls::{CallBody, CallHub, OpenCall};
 use crate::driver::Query;
+use crate::services::Services;
 use crate::status::accepted;
 
 const MAX_KEY_BYTES: usize = 256;
 
 impl Services {
     /// Returns when the change is committed. `key` is the idempotency key, or empty.
-    pub(super) async fn request(&self, by: &ApiCall, key: &str, request: Request) -> Result<Outcome, Status> {
+    pub(crate) async fn request(&self, by: &ApiCall, key: &str, request: Request) -> Result<Outcome, Status> {
         let key = own_key(by, key)?;
         accepted(self.driver.request(by.requester.clone(), &key, request).await?)
     }
 
     /// Runs the checks of [`Self::request`], and returns what it would do.
-    pub(super) async fn preview(&self, by: &ApiCall, key: &str, request: Request) -> Result<AdmittedRequest, Status> {
+    pub(crate) async fn preview(&self, by: &ApiCall, key: &str, request: Request) -> Result<AdmittedRequest, Status> {
         let key = own_key(by, key)?;
         let by = by.requester.clone();
         self.driver.query(|reply| Query::Preview { by, key, request, reply }).await
     }
 
     /// Checks that the caller may use a replica, and returns its node.
-    pub(super) async fn node_of(&self, by: &ApiCall, replica: ReplicaId) -> Result<NodeId, Status> {
+    pub(crate) async fn node_of(&self, by: &ApiCall, replica: ReplicaId) -> Result<NodeId, Status> {
         self.driver.query(|reply| Query::NodeOf { by: Box::new(by.clone()), replica, reply }).await
     }
 
-    pub(super) fn calls_of(&self, by: &ApiCall) -> CallHub {
+    pub(crate) fn calls_of(&self, by: &ApiCall) -> CallHub {
         self.calls.for_tenant(by.account.tenant())
     }
 
     /// Sends a call to a node's agent. An error names the node, which the caller may know only by one of its replicas or volumes.
-    pub(super) async fn call_agent(&self, by: &ApiCall, node: NodeId, body: CallBody) -> Result<OpenCall, Status> {
+    pub(crate) async fn call_agent(&self, by: &ApiCall, node: NodeId, body: CallBody) -> Result<OpenCall, Status> {
         let status = match self.calls_of(by).open(node, body) {
             Ok(call) => return Ok(call),
             Err(status) => status,
@@ -49,7 +49,7 @@ impl Services {
     }
 
     /// Checks a subject that may be a replica, an app or a node. A caller with a tenant can name no node.
-    pub(super) async fn check_subject(&self, by: &ApiCall, tenant: &str, subject: &str) -> Result<(), Status> {
+    pub(crate) async fn check_subject(&self, by: &ApiCall, tenant: &str, subject: &str) -> Result<(), Status> {
         match subject.parse() {
             _ if by.account.tenant().is_none() => Ok(()),
             Ok(replica) => self.node_of(by, replica).await.map(drop),

@@ -13,17 +13,19 @@ use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::arguments::check_name;
-use super::gate::FORWARDED_HEADER;
-use super::{
-    Services, TokenUse, backup, executions, freeze, logs, problems, releases, scaling, secrets, stats, streams, token,
-};
+use super::read::{backup, logs, stats, streams};
+use super::write::{executions, freeze, releases, scaling, secrets, token};
+use crate::api::TokenUse;
+use crate::api::gate::FORWARDED_HEADER;
 use crate::auth::ApiCall;
+use crate::diagnosis::problems;
 use crate::driver::Query;
+use crate::services::Services;
 use crate::status::{ResponseStream, unexpected};
 
-pub(super) struct OperatorService(pub(super) Services);
+pub(crate) struct OperatorService(pub(crate) Services);
 
-pub(super) type GrpcAnswer<T> = Result<Response<T>, Status>;
+pub(crate) type GrpcAnswer<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl Operator for OperatorService {
@@ -349,7 +351,7 @@ impl Operator for OperatorService {
         let (by, message) = ApiCall::split(request)?;
         let app = self.0.find_app(by.app(message.tenant, message.app)?).await?;
         let stays = self.0.driver.read(move |core| core.view().revision_that_stays(app.id)).await?;
-        Ok(Response::new(releases::revisions(&app, stays)))
+        Ok(Response::new(super::read::revisions::revisions(&app, stays)))
     }
 
     async fn set_secret(&self, request: Request<proto::SetSecretRequest>) -> GrpcAnswer<proto::Secret> {

@@ -10,16 +10,16 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::Services;
 use crate::convert::model_to_log;
 use crate::images::needed_images;
 use crate::recovery::write_archive;
+use crate::services::Services;
 use crate::status::ResponseStream;
 
 const MIN_PASSPHRASE_CHARACTERS: usize = 8;
 const CHUNK_BYTES: usize = 256 << 10;
 
-pub(super) async fn stream(services: Services, passphrase: String) -> Result<ResponseStream<BlobChunk>, Status> {
+pub(crate) async fn stream(services: Services, passphrase: String) -> Result<ResponseStream<BlobChunk>, Status> {
     if passphrase.chars().count() < MIN_PASSPHRASE_CHARACTERS {
         return Err(
             InvalidField::new("passphrase", format!("needs at least {MIN_PASSPHRASE_CHARACTERS} characters")).into()

@@ -5,12 +5,13 @@ use bellows_proto::operator as wire;
 use bellows_types::NodeId;
 use tonic::Status;
 
-use super::{Services, last_log_line, links, problems};
 use crate::auth::ApiCall;
+use crate::diagnosis::{last_log_line, links, problems};
 use crate::driver::Query;
+use crate::services::Services;
 
 impl Services {
-    pub(super) async fn list_apps(
+    pub(crate) async fn list_apps(
         &self,
         by: &ApiCall,
         request: wire::ListAppsRequest,
@@ -29,7 +30,7 @@ impl Services {
         Ok(wire::ListAppsResponse { apps })
     }
 
-    pub(super) async fn list_replicas(
+    pub(crate) async fn list_replicas(
         &self,
         by: &ApiCall,
         request: wire::ListReplicasRequest,
@@ -44,7 +45,7 @@ impl Services {
         self.driver.query(|reply| Query::Replicas { grant, tenant, app, ended, reply }).await
     }
 
-    pub(super) async fn list_nodes(&self) -> Result<wire::ListNodesResponse, Status> {
+    pub(crate) async fn list_nodes(&self) -> Result<wire::ListNodesResponse, Status> {
         let mut nodes: Vec<wire::Node> = self.driver.query(Query::Nodes).await?;
         let telemetry = self.telemetry.clone();
         let mut broken = self.driver.read(move |core| links::broken_links(core, &telemetry.lock())).await?;
@@ -54,7 +55,7 @@ impl Services {
         Ok(wire::ListNodesResponse { nodes })
     }
 
-    pub(super) async fn explain(
+    pub(crate) async fn explain(
         &self,
         by: &ApiCall,
         tenant: &str,

@@ -1,25 +1,24 @@
 //! Streams the log of a replica to clients at their own speed.
 
-use bellows_core::Core;
-use bellows_core::model::grant::AccessTarget;
-use bellows_proto::node::{CallReply, LoggedApp, LogsCall};
+use bellows_proto::node::{CallReply, LogsCall};
 use bellows_proto::operator::{LogChunk, LogsRequest};
+use bellows_types::NodeId;
 use bellows_types::wire::convert_required;
-use bellows_types::{NodeId, ReplicaId};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::Services;
 use crate::auth::ApiCall;
 use crate::calls::{CallBody, CallHub, OpenCall, ReplyBody};
+use crate::diagnosis::last_log_line::logged_app;
+use crate::services::Services;
 use crate::status::ResponseStream;
 
 type ChunkSender = mpsc::Sender<Result<LogChunk, Status>>;
 
 /// Reads a log from its node. When the client reads more slowly than the agent sends, the rest is requested again from the client's position.
-pub(super) async fn stream(
+pub(crate) async fn stream(
     services: &Services,
     by: &ApiCall,
     request: LogsRequest,
@@ -39,14 +38,6 @@ pub(super) async fn stream(
         }
     });
     Ok(Box::pin(ReceiverStream::new(receiver)))
-}
-
-/// Returns the app in whose log a replica's lines are.
-pub(super) fn logged_app(core: &Core, replica: ReplicaId) -> Option<LoggedApp> {
-    match core.view().target_of(core.view().locate(replica)?.0) {
-        AccessTarget::App(tenant, name) => Some(LoggedApp { tenant: tenant.to_owned(), name: name.to_owned() }),
-        _ => None,
-    }
 }
 
 async fn forward(

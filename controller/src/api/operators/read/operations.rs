@@ -7,12 +7,12 @@ use bellows_proto::operator as wire;
 use bellows_types::OperationId;
 use tonic::Status;
 
-use super::Services;
+use crate::services::Services;
 use crate::status::status_of_refusal;
 
 impl Services {
     /// Returns one operation, or all of them. With a tenant, it finds only those on its volumes and secrets.
-    pub(super) async fn list_operations(
+    pub(crate) async fn list_operations(
         &self,
         tenant: Option<String>,
         id: Option<OperationId>,
@@ -33,13 +33,13 @@ impl Services {
     }
 
     /// Returns the operation that a request has started or cancelled.
-    pub(super) async fn operation_of(&self, outcome: &Outcome) -> Result<Option<wire::Operation>, Status> {
+    pub(crate) async fn operation_of(&self, outcome: &Outcome) -> Result<Option<wire::Operation>, Status> {
         let Outcome::Operation { id } = *outcome else { return Ok(None) };
         Ok(Some(self.find_operation(id).await?.1))
     }
 
     /// Fails if the operation has failed or was cancelled. The phase is in the log, so this also works after a change of the leader.
-    pub(super) async fn await_operation(
+    pub(crate) async fn await_operation(
         &self,
         id: OperationId,
         is_far_enough: impl Fn(OperationPhase) -> bool,

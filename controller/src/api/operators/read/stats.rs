@@ -11,10 +11,10 @@ use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tonic::Status;
 
-use super::Services;
 use crate::auth::ApiCall;
 use crate::calls::{CallBody, ReplyBody};
 use crate::driver::Query;
+use crate::services::Services;
 
 /// An agent measures some hundred replicas within a few milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,7 +26,7 @@ struct NodeReplicas {
 }
 
 /// Measures the replicas of an app or node, or a single one. The response lists nodes that do not answer.
-pub(super) async fn collect(
+pub(crate) async fn collect(
     services: &Services,
     by: &ApiCall,
     tenant: String,

@@ -11,9 +11,9 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use super::Services;
 use crate::driver::{Handle, Query};
 use crate::history::History;
+use crate::services::Services;
 use crate::status::ResponseStream;
 
 /// Messages that can wait for a slow client. When the queue is full, the task waits and skips intermediate states.
@@ -23,7 +23,7 @@ const QUEUE: usize = 64;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Streams progress until the app has settled. Ends with an error if the app does not exist.
-pub(super) fn await_settled(driver: Handle, request: wire::AwaitRequest) -> ResponseStream<wire::AwaitProgress> {
+pub(crate) fn await_settled(driver: Handle, request: wire::AwaitRequest) -> ResponseStream<wire::AwaitProgress> {
     stream_of(|sender| async move { follow_settled(&driver, &request, &sender).await })
 }
 
@@ -101,7 +101,7 @@ async fn progress(driver: &Handle, request: &wire::AwaitRequest) -> Result<wire:
 }
 
 /// Streams events after a sequence. With `follow`, it continues with new ones.
-pub(super) fn events(services: Services, grant: Grant, request: wire::EventsRequest) -> ResponseStream<wire::Event> {
+pub(crate) fn events(services: Services, grant: Grant, request: wire::EventsRequest) -> ResponseStream<wire::Event> {
     stream_of(|sender| async move {
         let mut changes = services.history.changes();
         let mut after = request.after;
@@ -121,12 +121,12 @@ pub(super) fn events(services: Services, grant: Grant, request: wire::EventsRequ
 }
 
 /// Events without an app concern the whole cluster.
-pub(super) fn may_read(grant: &Grant, event: &wire::Event) -> bool {
+pub(crate) fn may_read(grant: &Grant, event: &wire::Event) -> bool {
     grant.permits(AccessAction::Read, AccessTarget::App(&event.tenant, &event.app))
 }
 
 /// `None` selects all tenants.
-pub(super) fn audit_records(
+pub(crate) fn audit_records(
     services: Services,
     tenant: Option<String>,
     request: ReadAuditRequest,

@@ -1,4 +1,4 @@
-//! The certificates of routes: their stream to each node, and the ACME settings.
+//! Checks the certificates that routes name, and changes the ACME settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,25 +7,19 @@ use bellows_core::input::{AppRequest, Request};
 use bellows_core::model::acme::AcmeSettings;
 use bellows_core::model::object_key;
 use bellows_core::model::secrets::CertificateReading;
-use bellows_proto::node::{CertificatesReport, CertificatesUpdate};
 use bellows_registry::{blocking, check_certificates};
-use bellows_types::NodeId;
 use bellows_types::wire::{InvalidField, check_length, check_text};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
-use super::Services;
 use crate::auth::ApiCall;
-use crate::certificates::{HeldCertificates, read_secrets};
-use crate::driver::AgentMessage;
-use crate::status::ResponseStream;
+use crate::certificates::read_secrets;
+use crate::services::Services;
 
 const MAX_CA_BYTES: usize = 64 << 10;
 
 impl Services {
     /// Parses the newest versions of the secrets that the apps' routes name.
-    pub(super) async fn route_certificates(
+    pub(crate) async fn route_certificates(
         &self,
         apps: &[AppRequest],
     ) -> Result<BTreeMap<u32, CertificateReading>, Status> {
@@ -45,7 +39,7 @@ impl Services {
     }
 
     /// Returns the settings afterwards.
-    pub(super) async fn update_acme_settings(
+    pub(crate) async fn update_acme_settings(
         &self,
         by: &ApiCall,
         add: AcmeSettings,
@@ -59,57 +53,6 @@ impl Services {
             self.request(by, "", request).await?;
         }
         self.driver.read(|core| core.model().acme.settings.clone()).await
-    }
-
-    pub(super) fn watch_certificates(
-        &self,
-        node: NodeId,
-        reports: Streaming<CertificatesReport>,
-    ) -> ResponseStream<CertificatesUpdate> {
-        let (services, (updates, stream)) = (self.clone(), mpsc::channel(1));
-        tokio::spawn(async move {
-            let ended = tokio::select! {
-                ended = services.send_certificates(node, reports, &updates) => ended,
-                () = services.driver.stopped() => Ok(()),
-            };
-            if let Err(status) = ended {
-                // The agent may have disconnected.
-                let _ = updates.send(Err(status)).await;
-            }
-        });
-        Box::pin(ReceiverStream::new(stream))
-    }
-
-    async fn send_certificates(
-        &self,
-        node: NodeId,
-        mut reports: Streaming<CertificatesReport>,
-        updates: &mpsc::Sender<Result<CertificatesUpdate, Status>>,
-    ) -> Result<(), Status> {
-        let Some(first) = reports.message().await? else { return Ok(()) };
-        let digests = first.held.into_iter().map(|one| Ok(((&one).try_into()?, one.digest)));
-        let mut held = HeldCertificates::new(digests.collect::<Result<_, InvalidField>>()?);
-        let mut published = self.certificates.subscribe();
-        published.mark_changed();
-        loop {
-            tokio::select! {
-                report = reports.message() => {
-                    let Some(CertificatesReport { challenges_version: version, .. }) = report? else { return Ok(()) };
-                    self.driver.agent(AgentMessage::ChallengesServed { node, version }).await?;
-                }
-                Ok(()) = published.changed() => {
-                    let publication = published.borrow_and_update().clone();
-                    let publication = publication.ok_or_else(|| Status::unavailable("this controller does not lead"))?;
-                    let Some(update) = held.catch_up(&publication) else { continue };
-                    if !update.changed.is_empty() {
-                        self.driver.require_session(node).await?;
-                    }
-                    if updates.send(Ok(update)).await.is_err() {
-                        return Ok(());
-                    }
-                }
-            }
-        }
     }
 }
 

@@ -11,16 +11,16 @@ use tonic::{Status, Streaming};
 use wire::exec_request::Body as RequestBody;
 use wire::exec_response::Body as ResponseBody;
 
-use super::Services;
 use crate::auth::ApiCall;
 use crate::calls::{CallBody, CallInput, ReplyBody};
+use crate::services::Services;
 use crate::status::ResponseStream;
 
 /// Limit of one input message.
-pub(super) const MAX_INPUT_BYTES: usize = 32 << 10;
+pub(crate) const MAX_INPUT_BYTES: usize = 32 << 10;
 
 /// Executes a program in a replica. It is killed when the client stops reading.
-pub(super) async fn execute(
+pub(crate) async fn execute(
     services: &Services,
     by: &ApiCall,
     mut stream: Streaming<wire::ExecRequest>,
@@ -47,7 +47,7 @@ pub(super) async fn execute(
 }
 
 /// Transfers files into or out of a replica. The transfer ends when the client stops reading.
-pub(super) async fn copy(
+pub(crate) async fn copy(
     services: &Services,
     by: &ApiCall,
     mut stream: Streaming<wire::CopyRequest>,
@@ -77,7 +77,7 @@ pub(super) async fn copy(
 }
 
 /// Carries a TCP connection to a port of a replica. It is closed when the client stops reading.
-pub(super) async fn forward_port(
+pub(crate) async fn forward_port(
     services: &Services,
     by: &ApiCall,
     mut stream: Streaming<wire::PortForwardRequest>,
@@ -117,7 +117,7 @@ async fn forward<T>(mut stream: Streaming<T>, input: impl Fn(T) -> Option<Input>
     }
 }
 
-pub(super) fn is_valid(input: &Input) -> bool {
+pub(crate) fn is_valid(input: &Input) -> bool {
     match &input.part {
         Some(Part::Data(data)) => data.len() <= MAX_INPUT_BYTES,
         Some(Part::End(_) | Part::Window(_)) => true,

@@ -9,14 +9,14 @@ use bellows_types::wire::convert_required;
 use tokio_stream::StreamExt;
 use tonic::Status;
 
-use super::Services;
 use crate::auth::ApiCall;
 use crate::calls::{CallBody, ReplyBody};
+use crate::services::Services;
 
 /// Enough to write the memory of a large replica to swap.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn set_frozen(
+pub(crate) async fn set_frozen(
     services: &Services,
     by: &ApiCall,
     request: FreezeRequest,

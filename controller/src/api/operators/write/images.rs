@@ -2,33 +2,29 @@
 
 use bellows_core::Core;
 use bellows_proto::operator::update_registry_request::Update;
-use bellows_proto::operator::{
-    ListImagesResponse, ListRegistriesResponse, RegisterImageRequest, RegisterImageResponse, Registry,
-    UpdateRegistryRequest,
-};
+use bellows_proto::operator::{RegisterImageRequest, RegisterImageResponse, Registry, UpdateRegistryRequest};
 use bellows_types::wire::required;
 use tonic::Status;
 
-use super::Services;
-use super::arguments::{check_dns_label, check_name};
+use crate::api::operators::arguments::{check_dns_label, check_name};
 use crate::auth::ApiCall;
-use crate::convert::images::{image_to_wire, registry_to_wire};
 use crate::images::TenantImage;
+use crate::services::Services;
 
 impl Services {
     /// Returns `None` for what all tenants share.
-    fn image_owner(&self, by: &ApiCall, tenant: String) -> Result<Option<String>, Status> {
+    pub(crate) fn image_owner(&self, by: &ApiCall, tenant: String) -> Result<Option<String>, Status> {
         let owner = by.whole_tenant(tenant)?.filter(|_| self.driver.access().state.separates_tenants());
         owner.map(|tenant| check_dns_label("tenant", &tenant).map(|()| tenant)).transpose()
     }
 
-    pub(super) fn image_name(&self, by: &ApiCall, tenant: String, name: String) -> Result<TenantImage, Status> {
+    pub(crate) fn image_name(&self, by: &ApiCall, tenant: String, name: String) -> Result<TenantImage, Status> {
         let name = check_name("name", name)?;
         by.notes.object(Some(&tenant), format!("image {name}"));
         Ok(TenantImage { tenant: self.image_owner(by, tenant)?, name })
     }
 
-    pub(super) async fn register_image(
+    pub(crate) async fn register_image(
         &self,
         by: &ApiCall,
         request: RegisterImageRequest,
@@ -49,16 +45,7 @@ impl Services {
         Ok(RegisterImageResponse { tenant: String::new(), hidden_in: self.driver.read(read).await? })
     }
 
-    pub(super) async fn list_images(&self, by: &ApiCall, tenant: String) -> Result<ListImagesResponse, Status> {
-        let tenant = self.image_owner(by, tenant)?;
-        let read = move |core: &Core| {
-            let listed = core.model().listed_images(tenant.as_deref()).into_iter();
-            listed.map(|(_, key, image)| image_to_wire(core.model(), tenant.as_deref(), (key, image))).collect()
-        };
-        Ok(ListImagesResponse { images: self.driver.read(read).await? })
-    }
-
-    pub(super) async fn update_registry(
+    pub(crate) async fn update_registry(
         &self,
         by: &ApiCall,
         request: UpdateRegistryRequest,
@@ -77,25 +64,5 @@ impl Services {
             by.check_cluster_change()?;
         }
         self.images.update_registry(by, owner.as_deref(), &request.host, update).await
-    }
-
-    /// A tenant does not see the user names of shared passwords.
-    pub(super) async fn list_registries(&self, by: &ApiCall) -> Result<ListRegistriesResponse, Status> {
-        let tenant = by.whole_tenant(String::new())?;
-        let read = move |core: &Core| {
-            let row = |key: &String| {
-                let (owner, host) = core.model().split_owner(key);
-                let (_, mut settings) = core.model().registry_for(owner, host);
-                if tenant.is_some() && owner.is_none() && !settings.username.is_empty() {
-                    settings.username = "(shared)".to_owned();
-                }
-                owner
-                    .zip(tenant.as_deref())
-                    .is_none_or(|(owner, own)| owner == own)
-                    .then(|| registry_to_wire(owner, host, &settings))
-            };
-            core.model().registries.keys().filter_map(row).collect()
-        };
-        Ok(ListRegistriesResponse { registries: self.driver.read(read).await? })
     }
 }

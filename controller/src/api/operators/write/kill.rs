@@ -7,15 +7,15 @@ use bellows_core::input::Request;
 use bellows_types::ReplicaId;
 use tonic::Status;
 
-use super::Services;
 use crate::auth::ApiCall;
+use crate::services::Services;
 
 /// An agent needs milliseconds, unless the replica has much memory to free or a volume to write to.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Services {
     /// Returns when the replica has ended. The order is lost if its session ends first, and the leader does not repeat it.
-    pub(super) async fn kill_replica(&self, by: &ApiCall, id: ReplicaId) -> Result<(), Status> {
+    pub(crate) async fn kill_replica(&self, by: &ApiCall, id: ReplicaId) -> Result<(), Status> {
         by.notes.object(None, format!("replica {id}"));
         self.request(by, "", Request::KillReplica { id }).await?;
         let unconfirmed = || {

@@ -1,4 +1,4 @@
-//! Requests that drain, cordon and remove nodes.
+//! Requests that drain, cordon and remove nodes, and resume their pools.
 
 use bellows_core::input::Request;
 use bellows_core::model::apply::state_name;
@@ -9,15 +9,23 @@ use bellows_types::Millis;
 use bellows_types::wire::InvalidField;
 use tonic::Status;
 
-use super::Services;
 use crate::auth::ApiCall;
+use crate::services::Services;
 use crate::status::unexpected;
 
 /// Ten minutes.
 const DEFAULT_DRAIN: Millis = Millis(600_000);
 
 impl Services {
-    pub(super) async fn set_node_state(
+    pub(crate) async fn resume_pools(
+        &self,
+        by: &ApiCall,
+    ) -> Result<bellows_proto::operator::ListPoolsResponse, Status> {
+        self.request(by, "", Request::ResumePools).await?;
+        self.list_pools().await
+    }
+
+    pub(crate) async fn set_node_state(
         &self,
         by: &ApiCall,
         message: SetNodeStateRequest,
@@ -44,7 +52,7 @@ impl Services {
         }
     }
 
-    pub(super) async fn remove_node(&self, by: &ApiCall, message: RemoveNodeRequest) -> Result<NodeChanged, Status> {
+    pub(crate) async fn remove_node(&self, by: &ApiCall, message: RemoveNodeRequest) -> Result<NodeChanged, Status> {
         by.notes.set_read_only(message.dry_run);
         let node = by.cluster_object("node", message.node)?;
         // Before the removal, after which the leader forgets the node's files.

@@ -4,31 +4,15 @@ use bellows_core::Core;
 use bellows_core::admission::AdmittedAction;
 use bellows_core::input::Request;
 use bellows_core::model::volumes::VolumeFile;
-use bellows_core::orphans::{Orphan, tenant_of_replaced_data};
 use bellows_core::state::volumes::Deletion;
 use bellows_proto::operator as wire;
 use tonic::Status;
 
-use super::Services;
 use crate::auth::ApiCall;
+use crate::services::Services;
 
 impl Services {
-    pub(super) async fn list_orphans(&self, by: &ApiCall) -> Result<wire::ListOrphansResponse, Status> {
-        let tenant = by.whole_tenant(String::new())?;
-        let read = move |core: &Core| {
-            let cluster = core.view().cluster()?;
-            let silent = cluster.state.nodes().filter(|(_, status)| !status.ever_heard && tenant.is_none());
-            let is_shown =
-                |orphan: &&Orphan<'_>| tenant.is_none() || tenant_of_replaced_data(&orphan.id) == tenant.as_deref();
-            Some(wire::ListOrphansResponse {
-                orphans: cluster.orphans().iter().filter(is_shown).map(orphan_to_wire).collect(),
-                silent_nodes: silent.map(|(node, _)| cluster.node_name(node).into_owned()).collect(),
-            })
-        };
-        self.driver.read(read).await?.ok_or_else(|| Status::unavailable("this controller no longer leads; retry"))
-    }
-
-    pub(super) async fn resolve_orphan(
+    pub(crate) async fn resolve_orphan(
         &self,
         by: &ApiCall,
         key: &str,
@@ -43,7 +27,7 @@ impl Services {
     }
 
     /// Returns when the node no longer has the file.
-    pub(super) async fn await_deletion(&self, file: VolumeFile) -> Result<(), Status> {
+    pub(crate) async fn await_deletion(&self, file: VolumeFile) -> Result<(), Status> {
         let mut changes = self.driver.changes();
         let left = |cause: &str| {
             Status::failed_precondition(format!("{cause}; `bellows orphan ls` lists the data that is left"))
@@ -58,15 +42,5 @@ impl Services {
             }
         }
         Err(left("this controller is stopping"))
-    }
-}
-
-pub(super) fn orphan_to_wire(orphan: &Orphan<'_>) -> wire::Orphan {
-    wire::Orphan {
-        id: orphan.id.clone(),
-        kind: orphan.kind.name().to_owned(),
-        nodes: orphan.nodes.iter().cloned().collect(),
-        description: orphan.description.clone(),
-        expires_unix_ms: orphan.expires.map_or(0, |expires| expires.0),
     }
 }

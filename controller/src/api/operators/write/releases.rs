@@ -8,23 +8,22 @@ use bellows_core::input::{AppRequest, Request};
 use bellows_core::model::App;
 use bellows_core::model::command::Outcome;
 use bellows_core::model::grant::AccessTarget;
-use bellows_core::model::rollout::RolloutPhase;
 use bellows_proto::operator::{
-    AppChanged, AppRevision, AppToApply, ApplyAppsRequest, ApplyAppsResponse, ApplyRequest, ListRevisionsResponse,
-    PromoteRequest, PrunedApp, RestartReplicaResponse, ReviseRequest,
+    AppChanged, AppToApply, ApplyAppsRequest, ApplyAppsResponse, ApplyRequest, PromoteRequest, PrunedApp,
+    RestartReplicaResponse, ReviseRequest,
 };
 use bellows_types::app::{AppSpec, check_size};
 use bellows_types::wire::{convert_required, required};
 use bellows_types::{AppId, Generation, ReplicaId, capability};
 use tonic::Status;
 
-use super::Services;
-use super::arguments::check_name;
+use crate::api::operators::arguments::check_name;
 use crate::auth::ApiCall;
-use crate::status::{accepted, status_of_refusal};
+use crate::services::Services;
+use crate::status::accepted;
 
 impl Services {
-    pub(super) async fn apply(&self, by: &ApiCall, request: ApplyRequest) -> Result<AppChanged, Status> {
+    pub(crate) async fn apply(&self, by: &ApiCall, request: ApplyRequest) -> Result<AppChanged, Status> {
         let ApplyRequest { spec, idempotency_key, expected_generation, dry_run, pull } = request;
         let apps = vec![AppToApply { spec, expected_generation }];
         let request = ApplyAppsRequest { apps, idempotency_key, dry_run, pull, ..Default::default() };
@@ -32,7 +31,7 @@ impl Services {
     }
 
     /// A dry run returns the specs of changed apps, and with `all_specs` those of the others too.
-    pub(super) async fn apply_apps(
+    pub(crate) async fn apply_apps(
         &self,
         by: &ApiCall,
         request: ApplyAppsRequest,
@@ -72,7 +71,7 @@ impl Services {
     }
 
     /// Restarts an app, or returns to a revision.
-    pub(super) async fn revise(&self, by: &ApiCall, message: ReviseRequest) -> Result<AppChanged, Status> {
+    pub(crate) async fn revise(&self, by: &ApiCall, message: ReviseRequest) -> Result<AppChanged, Status> {
         let ReviseRequest { tenant, app, idempotency_key, roll_back_to } = message;
         by.notes.detail(if roll_back_to.is_some() { "rollback" } else { "restart" });
         let (tenant, name) = by.app(tenant, app)?;
@@ -85,14 +84,14 @@ impl Services {
         Ok(AppChanged { changed: true, ..state_of(&app) })
     }
 
-    pub(super) async fn promote(&self, by: &ApiCall, message: PromoteRequest) -> Result<AppChanged, Status> {
+    pub(crate) async fn promote(&self, by: &ApiCall, message: PromoteRequest) -> Result<AppChanged, Status> {
         let (tenant, name) = by.app(message.tenant, message.app)?;
         let request = Request::Promote { tenant: tenant.clone(), name: name.clone(), is_full: message.full };
         self.request(by, &message.idempotency_key, request).await?;
         Ok(AppChanged { changed: true, ..state_of(&self.find_app((tenant, name)).await?) })
     }
 
-    pub(super) async fn restart_replica(&self, by: &ApiCall, id: ReplicaId) -> Result<RestartReplicaResponse, Status> {
+    pub(crate) async fn restart_replica(&self, by: &ApiCall, id: ReplicaId) -> Result<RestartReplicaResponse, Status> {
         by.notes.object(None, format!("replica {id}"));
         self.request(by, "", Request::RestartReplica { id }).await?;
         let read = move |core: &bellows_core::Core| {
@@ -165,11 +164,6 @@ impl Services {
         };
         self.driver.read(move |core| apps.iter().map(|app| row(core, app)).collect()).await?
     }
-
-    pub(super) async fn find_app(&self, (tenant, name): (String, String)) -> Result<App, Status> {
-        let found = self.driver.read(move |core| core.model().find_app(&tenant, &name).cloned()).await?;
-        found.map_err(|refusal| status_of_refusal(&refusal))
-    }
 }
 
 fn check_capabilities(required: &[String]) -> Result<(), Status> {
@@ -214,30 +208,13 @@ fn state_of(app: &App) -> AppChanged {
     }
 }
 
-pub(super) fn app_changed(outcome: Outcome) -> Result<AppChanged, Status> {
+pub(crate) fn app_changed(outcome: Outcome) -> Result<AppChanged, Status> {
     match accepted(outcome)? {
         Outcome::App { app, generation, changed } => {
             Ok(AppChanged { id: app.0, generation: generation.0, changed, ..Default::default() })
         }
         _ => Err(Status::invalid_argument("the idempotency key was used for a different request; use a new one")),
     }
-}
-
-/// `stays` serves while the newest revision cannot start.
-pub(super) fn revisions(app: &App, stays: Option<bellows_types::RevisionNumber>) -> ListRevisionsResponse {
-    let serving = stays.unwrap_or(app.serving().number);
-    let revisions = app.history().into_iter().map(|one| AppRevision {
-        number: one.number.0,
-        at_unix_ms: one.at.0,
-        by: one.by.clone(),
-        serving: one.number == serving && !app.is_stopped_for_run(),
-        worked: one.proven,
-        waiting: (stays.is_some() || app.rollout == RolloutPhase::Deferred || app.is_stopped_for_run())
-            && one.number == app.current.number,
-        stopped: matches!(app.rollout, RolloutPhase::Stopped(_)) && one.number == app.current.number,
-        spec: Some((&*one.spec).into()),
-    });
-    ListRevisionsResponse { revisions: revisions.collect(), generation: app.generation.0, wanted: app.wanted }
 }
 
 fn pruned_to_wire(app: &App) -> PrunedApp {

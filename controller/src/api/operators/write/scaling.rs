@@ -11,10 +11,10 @@ use bellows_types::wire::InvalidField;
 use bellows_types::{Generation, Millis};
 use tonic::Status;
 
-use super::Services;
-use super::arguments::check_name;
 use super::releases::app_changed;
+use crate::api::operators::arguments::check_name;
 use crate::auth::ApiCall;
+use crate::services::Services;
 
 fn scale_request(by: &ApiCall, message: ScaleRequest) -> Result<Request, Status> {
     by.notes.detail(match message.for_ms {
@@ -33,7 +33,7 @@ fn scale_request(by: &ApiCall, message: ScaleRequest) -> Result<Request, Status>
     Ok(Request::OverrideScale(OverrideRequest { tenant, name, replicas_for, expected }))
 }
 
-pub(super) fn metric_request(by: &ApiCall, message: SetMetricRequest) -> Result<Request, Status> {
+pub(crate) fn metric_request(by: &ApiCall, message: SetMetricRequest) -> Result<Request, Status> {
     let (tenant, app) = by.app(message.tenant, message.app)?;
     Ok(Request::SetMetric(MetricUpdate {
         tenant,
@@ -44,11 +44,11 @@ pub(super) fn metric_request(by: &ApiCall, message: SetMetricRequest) -> Result<
 }
 
 impl Services {
-    pub(super) async fn scale(&self, by: &ApiCall, message: ScaleRequest) -> Result<AppChanged, Status> {
+    pub(crate) async fn scale(&self, by: &ApiCall, message: ScaleRequest) -> Result<AppChanged, Status> {
         app_changed(self.request(by, &message.idempotency_key.clone(), scale_request(by, message)?).await?)
     }
 
-    pub(super) async fn rebalance(&self, by: &ApiCall, request: RebalanceRequest) -> Result<RebalanceResponse, Status> {
+    pub(crate) async fn rebalance(&self, by: &ApiCall, request: RebalanceRequest) -> Result<RebalanceResponse, Status> {
         by.notes.set_read_only(request.enabled.is_none());
         if let Some(is_on) = request.enabled {
             by.notes.detail(if is_on { "on" } else { "off" });

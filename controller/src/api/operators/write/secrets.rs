@@ -9,27 +9,22 @@ use bellows_core::model::command::Outcome;
 use bellows_core::model::operations::OperationPhase;
 use bellows_core::model::secrets::{SecretVersion, secret_purpose};
 use bellows_core::model::{Model, object_key, split_key};
-use bellows_proto::node::{AppSecrets, SecretValue, WatchSecretsRequest};
 use bellows_proto::operator::Secret;
 use bellows_types::app::mounts::MAX_SECRET_BYTES;
 use bellows_types::wire::InvalidField;
-use bellows_types::{AppId, NodeId};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use super::Services;
 use crate::auth::ApiCall;
 use crate::certificates::read_certificate;
-use crate::status::ResponseStream;
+use crate::services::Services;
 
 const MAX_VARIABLE_BYTES: usize = 32 << 10;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node forgets an app's secrets at most this long after its last replica.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Services {
     /// Returns when all apps have a revision with the new version. Setting the same value again completes a cancelled rollout.
-    pub(super) async fn set_secret(&self, by: &ApiCall, key: String, value: Vec<u8>) -> Result<Secret, Status> {
+    pub(crate) async fn set_secret(&self, by: &ApiCall, key: String, value: Vec<u8>) -> Result<Secret, Status> {
         if value.len() > MAX_SECRET_BYTES {
             let problem = "is larger than 512 KiB; keep the data in a volume or an image, and only its key in a secret";
             return Err(InvalidField::new("value", problem).into());
@@ -67,7 +62,7 @@ impl Services {
     }
 
     /// Returns the newest versions of those secrets that the apps want as variables and that cannot be one.
-    pub(super) async fn unfit_secrets(&self, apps: &[AppRequest]) -> Result<BTreeSet<u32>, Status> {
+    pub(crate) async fn unfit_secrets(&self, apps: &[AppRequest]) -> Result<BTreeSet<u32>, Status> {
         let mounts =
             apps.iter().flat_map(|app| app.spec.mounts.secrets.iter().map(move |mount| (&app.spec.tenant, mount)));
         let keys: BTreeSet<String> = mounts
@@ -86,34 +81,7 @@ impl Services {
         Ok(unfit)
     }
 
-    pub(super) fn watch_secrets(&self, node: NodeId, request: WatchSecretsRequest) -> ResponseStream<AppSecrets> {
-        let state = (self.clone(), request, self.telemetry.app_changes.subscribe(), None);
-        Box::pin(futures_util::stream::try_unfold(state, move |(services, request, mut changes, sent)| async move {
-            loop {
-                let asked = request.clone();
-                let (app, versions) = services.driver.read(move |core| needed_on(core, node, &asked)).await??;
-                let numbers = Some(versions.iter().map(|(_, one)| one.version).collect::<Vec<_>>());
-                if numbers != sent {
-                    let open = |(key, one): &(String, SecretVersion)| {
-                        Ok(SecretValue {
-                            name: split_key(key).1.to_owned(),
-                            version: one.version,
-                            value: services.unseal(key, one)?,
-                        })
-                    };
-                    let values = versions.iter().map(open).collect::<Result<_, Status>>()?;
-                    return Ok(Some((AppSecrets { values }, (services, request, changes, numbers))));
-                }
-                tokio::select! {
-                    () = async { while changes.recv().await.is_ok_and(|changed| changed != app) {} } => {}
-                    () = tokio::time::sleep(CHECK_INTERVAL) => {}
-                    () = services.driver.stopped() => return Ok(None),
-                }
-            }
-        }))
-    }
-
-    fn unseal(&self, key: &str, version: &SecretVersion) -> Result<Vec<u8>, Status> {
+    pub(crate) fn unseal(&self, key: &str, version: &SecretVersion) -> Result<Vec<u8>, Status> {
         let value = self.identity.cluster_key.unseal(&secret_purpose(key), &version.value);
         value.ok_or_else(|| {
             Status::failed_precondition(format!(
@@ -123,34 +91,11 @@ impl Services {
     }
 }
 
-pub(super) fn describe(model: &Model, key: &str) -> Secret {
+pub(crate) fn describe(model: &Model, key: &str) -> Secret {
     let (version, at_unix_ms) = model.newest_secret(key).map_or((0, 0), |newest| (newest.version, newest.at.0));
     let ((tenant, name), apps) =
         (split_key(key), model.secret_users(key).map(|app| app.current.spec.name.clone()).collect());
     Secret { tenant: tenant.to_owned(), name: name.to_owned(), version, at_unix_ms, apps }
-}
-
-fn needed_on(
-    core: &Core,
-    node: NodeId,
-    request: &WatchSecretsRequest,
-) -> Result<(AppId, Vec<(String, SecretVersion)>), Status> {
-    let denied = || Status::permission_denied("this node does not run the app");
-    core.state()
-        .and_then(|state| state.node(node)?.live_session())
-        .ok_or_else(|| Status::unavailable("this node has no session with this leader yet"))?;
-    let app = core.view().find_app(&request.tenant, &request.app).ok_or_else(denied)?;
-    let revisions =
-        Some(core.view().revisions_on(node, app)).filter(|revisions| !revisions.is_empty()).ok_or_else(denied)?;
-    let mut seen = BTreeSet::new();
-    let mounts =
-        revisions.iter().flat_map(|revision| &revision.spec.mounts.secrets).filter(|mount| seen.insert(mount.version));
-    let keys = mounts.map(|mount| (object_key(&request.tenant, &mount.name), mount.version));
-    Ok((
-        app.id,
-        keys.filter_map(|(key, version)| core.model().secret_version(&key, version).cloned().map(|found| (key, found)))
-            .collect(),
-    ))
 }
 
 fn fits_a_variable(value: &[u8]) -> bool {

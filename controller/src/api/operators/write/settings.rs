@@ -5,14 +5,14 @@ use bellows_proto::operator::UpdateSettingsRequest;
 use bellows_proto::types::Settings;
 use tonic::Status;
 
-use super::Services;
 use crate::auth::ApiCall;
 use crate::convert::access::{access_settings_from_wire, access_settings_to_wire};
 use crate::convert::{acme_settings_from_wire, acme_settings_to_wire, settings_from_wire, settings_to_wire};
+use crate::services::Services;
 
 impl Services {
     /// Returns the settings afterwards.
-    pub(super) async fn update_settings(
+    pub(crate) async fn update_settings(
         &self,
         by: &ApiCall,
         request: UpdateSettingsRequest,

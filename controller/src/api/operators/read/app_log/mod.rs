@@ -23,9 +23,9 @@ use tonic::Status;
 use self::merge::LogMerge;
 use self::node_reader::{NodeEvent, NodeReader, replace_tail_with_new_lines};
 use self::nodes::LogNodes;
-use super::Services;
 use crate::auth::ApiCall;
 use crate::calls::CallHub;
+use crate::services::Services;
 use crate::status::{ResponseStream, not_leading};
 
 /// How often a followed log looks for further nodes.
@@ -49,7 +49,7 @@ struct AppLogStream {
 
 impl Services {
     /// The caller has checked that its client may read the log of `app`, which replaces the names in the request.
-    pub(super) async fn app_log(
+    pub(crate) async fn app_log(
         &self,
         by: &ApiCall,
         app: LoggedApp,

@@ -11,8 +11,8 @@ use bellows_types::capability::APP_LOGS;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::api::Services;
 use crate::log_index::LogLocations;
+use crate::services::Services;
 use crate::status::not_leading;
 
 /// How long a call waits for agents that are still connecting to a new leader.
