@@ -59,6 +59,8 @@ pub(crate) enum DriverEvent {
     KeepImages(Vec<String>),
     /// Other nodes reach the ingress at another address now.
     LinkAddressChanged,
+    /// The leader needs the reports of all replicas.
+    InventoryRequested,
     /// The agent shuts down.
     Close,
     /// A controller refused this node for good. It passes through the driver so that the last orders are handled first.
@@ -89,6 +91,8 @@ pub(crate) struct LeaderGreeting {
     pub(crate) heartbeat: Duration,
     /// The leader understands reports about volumes.
     pub(crate) wants_volumes: bool,
+    /// The leader understands heartbeats with a summary.
+    pub(crate) wants_summaries: bool,
     pub(crate) sender: SessionSender,
 }
 

@@ -242,7 +242,7 @@ impl AgentCore {
         let included = |r: &&ManagedReplica| usage.is_some() || unreported.contains(&r.id);
         let replicas = self.replicas.values().filter(included).map(|r| r.report(now)).collect();
         let LeaderSession { acknowledged, allowances_version, .. } = session;
-        let report = AgentReport { acknowledged, usage, replicas, rejected, allowances_version };
+        let report = AgentReport { acknowledged, usage, replicas, rejected, allowances_version, summary: None };
         self.effects.push(Effect::Report { fence: session.fence, session: session.id, report });
     }
 

@@ -10,6 +10,7 @@ use bellows_agent_core::{
 };
 use bellows_proto::node::{FromAgent, Hello, Spec, Subscribe, from_agent};
 use bellows_proto::types::AppSpec;
+use bellows_types::report::ReportPacker;
 use bellows_types::{capability, error_chain};
 
 use super::Driver;
@@ -28,7 +29,10 @@ impl Driver {
     pub(super) fn perform(&mut self, effect: Effect) {
         match effect {
             Effect::Persist(_) => {} // written already
-            Effect::Hello { fence, session, inventory, remembered, allowances, bookings } => {
+            Effect::Hello { fence, session, mut inventory, remembered, allowances, bookings } => {
+                if let Some(packer) = self.packer(fence, session) {
+                    *packer = ReportPacker::new(&mut inventory);
+                }
                 self.send_hello(fence, session, (inventory, remembered), &allowances, bookings);
             }
             Effect::Subscribe { fence, session, apps, dropped } => {
@@ -40,7 +44,10 @@ impl Driver {
             Effect::Traffic { fence, session, apps, replicas } => {
                 self.send(fence, session, from_agent::Body::Traffic(wire_traffic(session, apps, replicas)));
             }
-            Effect::Report { fence, session, report } => {
+            Effect::Report { fence, session, mut report } => {
+                if let Some(packer) = self.packer(fence, session) {
+                    packer.pack(&mut report);
+                }
                 self.send(fence, session, from_agent::Body::Report(report.into_wire(session)));
             }
             Effect::CloseSession { session, message } => self.close_session(session, message),
@@ -184,6 +191,12 @@ impl Driver {
             }
         };
         self.runtime.spawn(self.failure.clone().watch_task("a task of the driver", send));
+    }
+
+    /// Returns `None` also for a session that has ended, because its reports are not sent.
+    fn packer(&mut self, fence: Fence, session: SessionId) -> Option<&mut ReportPacker> {
+        let is_live = self.live_session() == Some((session, fence));
+        self.connection.packer.as_mut().filter(|_| is_live)
     }
 
     fn send_hello(

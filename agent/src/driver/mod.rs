@@ -17,6 +17,7 @@ use bellows_agent_core::{
 use bellows_proto::types::AppSpec;
 use bellows_runtime::handle::MachineUsage;
 use bellows_types::error_chain;
+use bellows_types::report::ReportPacker;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -94,6 +95,8 @@ pub(crate) struct LeaderConnection {
     stream: Option<(SessionId, Fence, SessionSender)>,
     interval: Option<Duration>,
     wants_volumes: bool,
+    /// `None` for a leader that needs complete heartbeats.
+    packer: Option<ReportPacker>,
     /// `None` while a measurement is under way.
     next_measurement: Option<tokio::time::Instant>,
 }
@@ -188,6 +191,7 @@ impl Driver {
                 DriverEvent::KeepImages(digests) => self.images.keep(&digests),
                 DriverEvent::Draining(is_draining) => self.data_plane.set_draining(is_draining),
                 DriverEvent::LinkAddressChanged => self.announce_link_address(),
+                DriverEvent::InventoryRequested => self.connection.packer.iter_mut().for_each(ReportPacker::request_inventory),
                 DriverEvent::Close => open = false,
                 DriverEvent::Refused(cause) => refused = Some(cause),
             }
@@ -210,7 +214,8 @@ impl Driver {
     }
 
     fn greeted(&mut self, greeting: LeaderGreeting) -> Input {
-        let LeaderGreeting { leadership, session, heartbeat, wants_volumes, sender } = greeting;
+        let LeaderGreeting { leadership, session, heartbeat, wants_volumes, wants_summaries, sender } = greeting;
+        self.connection.packer = wants_summaries.then(ReportPacker::default);
         self.connection.wants_volumes = wants_volumes;
         self.connection.stream = Some((session, leadership.fence, sender));
         self.connection.interval = (!heartbeat.is_zero()).then_some(heartbeat);

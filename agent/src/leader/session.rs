@@ -229,7 +229,7 @@ impl SessionClient {
         let heartbeat = Duration::from_millis(greeting.heartbeat_ms);
         tracing::info!(cluster = greeting.cluster, %fence, %session, "session with the leader");
         let wants_volumes = greeting.capabilities.iter().any(|name| name == capability::VOLUME_GENERATIONS);
-        let greeted = LeaderGreeting { leadership, session, heartbeat, wants_volumes, sender };
+        let greeted = LeaderGreeting { leadership, session, heartbeat, wants_volumes, wants_summaries: greeting.wants_summaries, sender };
         if self.send(DriverEvent::Greeting(greeted)).await.is_err() {
             return Ok(Ok(SessionEnd::Closed));
         }
@@ -333,6 +333,7 @@ fn driver_event(session: SessionId, body: Option<to_agent::Body>) -> Result<Driv
         Some(to_agent::Body::Routes(push)) => Ok(DriverEvent::Routes(traffic::route_push(push)?)),
         Some(to_agent::Body::Allowances(push)) => Ok(DriverEvent::Allowances(traffic::allowance_push(push)?)),
         Some(to_agent::Body::KeepImages(keep)) => Ok(DriverEvent::KeepImages(keep.digests)),
+        Some(to_agent::Body::InventoryRequest(_)) => Ok(DriverEvent::InventoryRequested),
         Some(to_agent::Body::Greeting(_)) => Err(InvalidMessage::new("body", "is a second greeting")),
         Some(
             to_agent::Body::Refusal(_)

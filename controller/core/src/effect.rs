@@ -99,6 +99,11 @@ pub enum Effect {
         session: SessionId,
         apps: Vec<AppId>,
     },
+    /// Ask an agent for the reports of all replicas, because its summary differs from what this leader knows.
+    RequestInventory {
+        node: NodeId,
+        session: SessionId,
+    },
     /// Tell a node about itself.
     Notice {
         node: NodeId,

@@ -29,6 +29,10 @@ impl Driver {
                 self.metrics.placements.inc_by(orders.iter().filter(|order| is_start(order)).count() as u64);
                 self.sessions.add_orders(session, fence, orders);
             }
+            Effect::RequestInventory { node, session } => {
+                self.metrics.inventories_requested.inc();
+                self.send(node, session, Body::InventoryRequest(proto::InventoryRequest {}));
+            }
             Effect::Probe { node, session, newcomer } => {
                 self.send(node, session, Body::Probe(proto::Probe { nonce: newcomer.0 }));
             }
@@ -131,6 +135,7 @@ impl Driver {
             heartbeat_ms: self.core.config().limits.heartbeat.0,
             wants_images: true,
             wants_statistics: true,
+            wants_summaries: true,
             capabilities: bellows_types::capability::all().into_iter().collect(),
             leadership: self.core.config().leadership_id,
             restored_unix_ms: self.core.model().restored_at.0,

@@ -11,6 +11,7 @@ pub(crate) struct Metrics {
     pub(super) step_seconds: Histogram,
     pub(super) orders_sent: IntCounter,
     pub(super) placements: IntCounter,
+    pub(super) inventories_requested: IntCounter,
     pub(super) messages_dropped: IntCounter,
     pub(crate) apps: IntGauge,
     pub(crate) sessions: IntGauge,
@@ -30,6 +31,10 @@ impl Metrics {
             step_seconds: registered(registry, Histogram::with_opts(step.buckets(STEP_BUCKETS.to_vec()))?)?,
             orders_sent: counter("bellows_orders_sent_total", "Commands sent to agents.")?,
             placements: counter("bellows_placements_total", "Replicas placed on nodes.")?,
+            inventories_requested: counter(
+                "bellows_inventories_requested_total",
+                "Heartbeats that differed from what the leader knew, so that it asked for all of the node's replicas.",
+            )?,
             messages_dropped: counter(
                 "bellows_raft_letters_dropped_total",
                 "Raft messages that could not be sent to another controller.",

@@ -1,12 +1,14 @@
 //! What an agent reports about its node and replicas.
 
 mod standby;
+mod summary;
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::standby::{StandbyReport, StandbyState, memory_pressure_threshold};
+pub use self::summary::{InventoryDigest, InventorySummary, ReplicaReadings, ReportPacker};
 use crate::ids::{AppId, LastOrder, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::order::RejectedOrder;
 use crate::reason::Reason;
@@ -20,11 +22,15 @@ pub struct AgentReport {
     pub acknowledged: OrderSequence,
     /// Present in heartbeats only.
     pub usage: Option<NodeUsage>,
-    /// Every replica in heartbeats, otherwise those that changed. A missing replica is never a reason to stop it.
+    /// Every replica in heartbeats without a summary, otherwise those that changed. A missing replica is never a reason
+    /// to stop it.
     pub replicas: Vec<ReplicaReport>,
     pub rejected: Vec<RejectedOrder>,
     /// The last version of this session's allowances that the agent has applied.
     pub allowances_version: u64,
+    /// Set by [`ReportPacker`], in heartbeats only.
+    #[serde(default)]
+    pub summary: Option<InventorySummary>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,6 +163,9 @@ pub struct ReplicaReport {
     /// Problems that do not end it, such as a full file system. At most one for each code.
     #[serde(default)]
     pub warnings: Vec<Reason>,
+    /// Set by [`ReportPacker`]. It rises within a session when more than the report's readings has changed.
+    #[serde(default)]
+    pub version: u32,
 }
 
 /// How and why a replica ended.

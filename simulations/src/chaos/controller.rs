@@ -367,6 +367,10 @@ impl Simulation {
             Effect::Acknowledge { node, session, ended } => {
                 self.send_to_agent(index, node, session, ToAgent::Acknowledged { session, ended });
             }
+            Effect::RequestInventory { node, session } => {
+                self.counts.count("inventories requested");
+                self.send_to_agent(index, node, session, ToAgent::RequestInventory);
+            }
             Effect::Probe { node, session, newcomer } => {
                 self.counts.count("agents probed");
                 self.send_to_agent(index, node, session, ToAgent::Probe { newcomer });

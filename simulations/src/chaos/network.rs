@@ -1,5 +1,6 @@
 //! The simulated network: raft messages between controllers, and streams between agents and controllers. Messages may
 //! be late, lost or duplicated. A stream keeps its order and, like TCP, closes when a message is lost.
+//! Only heartbeats also get lost in an open stream.
 
 use super::event::{ControllerIndex, ServerIndex, SimulationEvent};
 use super::simulation::Simulation;
@@ -75,6 +76,7 @@ pub(crate) enum ToAgent {
         session: agent::SessionId,
         ended: Vec<agent::ReplicaId>,
     },
+    RequestInventory,
     /// Another agent with the same identity connects: is this one still alive?
     Probe {
         newcomer: bellows_core::ids::SessionId,
@@ -94,6 +96,8 @@ pub(crate) struct AgentStream {
     pub(crate) greeted: bool,
     /// Specs that need not be sent again in this session.
     pub(crate) specs_sent: BTreeSet<agent::SpecDigest>,
+    /// `None` before the hello, and for an agent of an earlier release.
+    pub(crate) packer: Option<leader::ReportPacker>,
     pub(crate) to_controller_until: u64,
     pub(crate) to_agent_until: u64,
     pub(crate) closing: bool,
@@ -227,6 +231,7 @@ impl Simulation {
             fence: agent::Fence::default(),
             greeted: false,
             specs_sent: BTreeSet::new(),
+            packer: None,
             to_controller_until: self.now,
             to_agent_until: self.now,
             closing: false,
@@ -239,6 +244,11 @@ impl Simulation {
     pub(crate) fn send_up(&mut self, stream: StreamIndex, message: ToController) {
         if !self.can_send(stream, StreamEnd::Agent) {
             return;
+        }
+        // TCP loses no single message. Here the digest of the next heartbeat must show what the leader has missed.
+        let is_heartbeat = matches!(&message, ToController::Report(one) if one.usage.is_some() && one.rejected.is_empty());
+        if is_heartbeat && self.now < self.network.losses_until && self.network.draw_fault(0, 200, true) {
+            return self.counts.count("heartbeats lost");
         }
         let opening = matches!(message, ToController::Connecting { .. });
         let doubled = !opening && self.is_duplicated();

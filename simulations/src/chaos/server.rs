@@ -12,6 +12,7 @@ use super::traffic::SimulatedIngress;
 use crate::random::RandomStream;
 use bellows_agent_core as agent;
 use bellows_core as core;
+use bellows_types::report::ReportPacker;
 use std::collections::BTreeMap;
 
 /// A live agent reports every second, plus or minus a tenth.
@@ -312,6 +313,7 @@ impl Simulation {
             ToAgent::Acknowledged { session, ended } => {
                 self.agent(index, [agent::Input::Acknowledged { session, ended }])
             }
+            ToAgent::RequestInventory => self.streams[stream].packer.iter_mut().for_each(ReportPacker::request_inventory),
             ToAgent::Probe { newcomer } => self.send_up(stream, ToController::Alive { newcomer }),
         }
     }
@@ -409,7 +411,7 @@ impl Simulation {
     fn perform_agent_effect(&mut self, index: ServerIndex, effect: agent::Effect) {
         match effect {
             agent::Effect::Persist(record) => self.journal(index, record),
-            agent::Effect::Hello { fence, inventory, remembered, allowances, bookings, .. } => {
+            agent::Effect::Hello { fence, mut inventory, remembered, allowances, bookings, .. } => {
                 self.servers[index].bookings.clone_from(&bookings);
                 self.forget_lost_retirements(&inventory);
                 let earlier = inventory.iter().filter(|replica| replica.id.fence.incarnation != fence.incarnation);
@@ -422,6 +424,8 @@ impl Simulation {
                     ..self.servers[index].facts()
                 };
                 if let Some(stream) = self.servers[index].stream {
+                    // Every fourth agent sends complete heartbeats, as those of earlier releases do.
+                    self.streams[stream].packer = (index % 4 != 3).then(|| ReportPacker::new(&mut inventory));
                     self.send_up(stream, ToController::Hello { facts: Box::new(facts), inventory, remembered });
                 }
             }
@@ -452,11 +456,14 @@ impl Simulation {
         &mut self,
         index: ServerIndex,
         (fence, session): (agent::Fence, agent::SessionId),
-        message: ToController,
+        mut message: ToController,
     ) {
         let Some(stream) = self.servers[index].stream else { return };
-        let known = &self.streams[stream];
+        let known = &mut self.streams[stream];
         if known.fence == fence && known.session == session.0 {
+            if let (ToController::Report(report), Some(packer)) = (&mut message, &mut known.packer) {
+                packer.pack(report);
+            }
             self.send_up(stream, message);
         }
     }

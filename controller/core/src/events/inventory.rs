@@ -11,7 +11,7 @@ use crate::events::{
 };
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, SessionId};
 use crate::input::{
-    Activity, AgentReport, ExitStatus, NodeFacts, NodeUsage, RejectedOrder, RejectionCause, ReplicaReport,
+    Activity, AgentReport, ExitStatus, InventoryDigest, InventorySummary, NodeFacts, NodeUsage, RejectedOrder, RejectionCause, ReplicaReport,
 };
 use crate::plan::{allowances, bookings, failures};
 use crate::state::replica::{ReplicaSlot, RetirementStage};
@@ -114,13 +114,44 @@ pub fn report(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, rep
         note_disk(ctx, node);
         traffic::end_unreported_subscriptions(ctx, node);
         allowances::load_reported(ctx, node);
+    }
+    let is_complete = heartbeat && report.summary.is_none();
+    if is_complete {
         end_vanished(ctx, node, report.acknowledged, &report.replicas);
     }
     take_reports(ctx, node, session, report.replicas);
+
+    // The summary includes the changes that were just taken in.
+    let is_summarised = report.summary.is_some_and(|summary| take_summary(ctx, node, session, report.acknowledged, &summary));
     allowances::confirmed(ctx, node, report.allowances_version);
-    if heartbeat {
+    if is_complete || is_summarised {
         assignments::forget_unused(ctx, node);
     }
+}
+
+/// Takes in the readings if the agent has exactly the replicas and reports that this leader knows. Otherwise it asks
+/// for all reports, and returns false.
+fn take_summary(
+    ctx: &mut LeaderContext<'_>,
+    node: NodeId,
+    session: SessionId,
+    acknowledged: OrderSequence,
+    summary: &InventorySummary,
+) -> bool {
+    let mut slots = ctx.state.replicas_on(node);
+    slots.retain(|slot| ctx.state.replicas.at(*slot).has_reached_agent(acknowledged));
+    let mut digest = InventoryDigest::default();
+    for replica in slots.iter().map(|slot| ctx.state.replicas.at(*slot)) {
+        digest.add(replica.id, replica.observed.version);
+    }
+    if digest != summary.digest || slots.len() != summary.readings.len() {
+        ctx.effects.push(Effect::RequestInventory { node, session });
+        return false;
+    }
+    for (slot, readings) in slots.into_iter().zip(&summary.readings) {
+        replica_report::unchanged(ctx, slot, readings);
+    }
+    true
 }
 
 fn note_disk(ctx: &mut LeaderContext<'_>, node: NodeId) {
@@ -152,7 +183,7 @@ fn take_reports(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, m
     }
 }
 
-/// Ends replicas that a heartbeat does not name although their start order is acknowledged. A heartbeat names every replica.
+/// Ends replicas that a complete heartbeat does not name although their start order is acknowledged.
 fn end_vanished(ctx: &mut LeaderContext<'_>, node: NodeId, acknowledged: OrderSequence, reports: &[ReplicaReport]) {
     let Some(status) = ctx.state.node(node) else {
         return;
@@ -162,8 +193,7 @@ fn end_vanished(ctx: &mut LeaderContext<'_>, node: NodeId, acknowledged: OrderSe
         return;
     }
     let reported: BTreeSet<ReplicaId> = reports.iter().map(|report| report.id).collect();
-    let settled =
-        |slot: &ReplicaSlot| ctx.state.replicas.at(*slot).start_order.is_none_or(|order| order <= acknowledged);
+    let settled = |slot: &ReplicaSlot| ctx.state.replicas.at(*slot).has_reached_agent(acknowledged);
     let missing = status.replicas.iter().filter(|(id, slot)| !reported.contains(id) && settled(slot));
     let missing: Vec<ReplicaSlot> = missing.map(|(_, slot)| *slot).collect();
     for slot in missing {

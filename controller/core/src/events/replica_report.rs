@@ -6,7 +6,7 @@ use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::events::{assignments, standby, terminated};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
-use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReport, Termination};
+use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReadings, ReplicaReport, Termination};
 use crate::plan::bookings;
 use crate::plan::standby::{REFILL_AFTER_WAKE, postpone_refill};
 use crate::state::allowance::ALLOWANCE;
@@ -79,7 +79,25 @@ struct Transition {
     unhealthy: Option<String>,
 }
 
-/// Runs for each replica in each heartbeat: usually only measured use has changed.
+/// Takes in the readings of a replica whose report is otherwise the last one. Runs for each replica in each heartbeat.
+pub fn unchanged(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, readings: &ReplicaReadings) {
+    let before = ctx.state.replicas.at(slot);
+    let is_loading = is_loading(&ctx.view(), before, before.observed.attempt, readings);
+    if is_idle(before.observed.activity) != is_idle(readings.activity) {
+        ctx.state.to_plan.insert(before.app);
+    }
+    let now = ctx.now;
+    ctx.state.change(slot, |replica| {
+        replica.observed.is_loading = is_loading;
+        write_readings(&mut replica.observed, readings, now);
+    });
+    standby::unchanged(ctx, slot);
+}
+
+fn is_idle(activity: Activity) -> bool {
+    matches!(activity, Activity::Idle { .. })
+}
+
 fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaReport) {
     note_warnings(ctx, slot, &report.warnings);
     let before = ctx.state.replicas.at(slot);
@@ -98,7 +116,6 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaRe
     let lost_process =
         (report.oom_kills > if advanced { 0 } else { observed.failures().oom_kills }).then_some(before.id);
     let parking = before.retirement.as_ref().is_some_and(|one| one.stage == RetirementStage::Parking);
-    let is_idle = |activity: Activity| matches!(activity, Activity::Idle { .. });
     let idle_changed = is_idle(observed.activity) != is_idle(report.activity);
     // A parked worker that stays busy waits only for its requests.
     let has_lost_requests = report.parked
@@ -120,7 +137,7 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaRe
             postpone_refill(ctx, app, REFILL_AFTER_WAKE);
         }
     }
-    let is_loading = is_loading(&ctx.view(), ctx.state.replicas.at(slot), report);
+    let is_loading = is_loading(&ctx.view(), ctx.state.replicas.at(slot), report.attempt, &report.readings());
     ctx.state.change(slot, |replica| {
         replica.observed.is_loading = is_loading;
         write_observed(&mut replica.observed, report, lifecycle, now);
@@ -147,14 +164,14 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaRe
 
 /// Many servers listen before they load the app. That lasts until they answer, or have nothing to do. An app that gets no requests
 /// may be a worker with a port for metrics, which never does either.
-fn is_loading(view: &ClusterView<'_>, replica: &Replica, report: &ReplicaReport) -> bool {
+fn is_loading(view: &ClusterView<'_>, replica: &Replica, attempt: u32, readings: &ReplicaReadings) -> bool {
     let observed = &replica.observed;
-    let was_loading = observed.is_loading || observed.ready_after.is_none() || report.attempt > observed.attempt;
-    if !was_loading || !report.unanswered || report.busy_mark || report.uptime >= view.limits.max_start_time {
+    let was_loading = observed.is_loading || observed.ready_after.is_none() || attempt > observed.attempt;
+    if !was_loading || !readings.unanswered || readings.busy_mark || readings.uptime >= view.limits.max_start_time {
         return false;
     }
     // CPU use is known after the first measurements.
-    let is_idle = matches!(report.activity, Activity::Idle { duration } if duration >= view.limits.min_observation);
+    let is_idle = matches!(readings.activity, Activity::Idle { duration } if duration >= view.limits.min_observation);
     let has_routes = view.model.apps.get(&replica.app).is_some_and(|app| !app.current.spec.traffic.routes.is_empty());
     let is_called = view.state.apps.get(&replica.app).is_some_and(|status| !status.requests.ingresses.is_empty());
     !is_idle && (has_routes || is_called)
@@ -334,12 +351,10 @@ fn resume_stop_for_room(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: 
 fn write_observed(observed: &mut ObservedReplica, report: &mut ReplicaReport, lifecycle: Lifecycle, now: Timestamp) {
     let same_run = observed.ready && report.attempt == observed.attempt;
     write_failures(observed, report);
-    observed.cpu_throttled = report.cpu_throttled;
     let was_ready = report.ready || report.lost_readiness;
     let ready_after = observed.ready_after.filter(|_| report.attempt == observed.attempt);
     observed.ready_after = ready_after.filter(|_| !observed.is_loading).or(was_ready.then_some(report.uptime));
-    observed.marked_at = if observed.busy_mark || report.busy_mark { now } else { observed.marked_at };
-    observed.busy_mark = report.busy_mark;
+    observed.version = report.version;
     observed.attempt = report.attempt;
     observed.lifecycle = lifecycle;
     observed.ready = report.ready && lifecycle < Lifecycle::Stopping;
@@ -350,11 +365,23 @@ fn write_observed(observed: &mut ObservedReplica, report: &mut ReplicaReport, li
         false => Timestamp(0),
     };
     observed.parked = report.parked;
-    observed.activity = report.activity;
-    observed.requests = if let Activity::Busy { requests } = report.activity { requests } else { 0 };
     observed.address = std::mem::take(&mut report.address);
-    observed.running_for = if lifecycle < Lifecycle::Running { Millis(0) } else { report.uptime };
-    observed.used = report.used;
+    write_readings(observed, &report.readings(), now);
+}
+
+fn write_readings(observed: &mut ObservedReplica, readings: &ReplicaReadings, now: Timestamp) {
+    if observed.is_loading && observed.ready_after.is_some() {
+        observed.ready_after = Some(readings.uptime);
+    }
+    if observed.busy_mark || readings.busy_mark {
+        observed.marked_at = now;
+    }
+    observed.busy_mark = readings.busy_mark;
+    observed.cpu_throttled = readings.cpu_throttled;
+    observed.activity = readings.activity;
+    observed.requests = if let Activity::Busy { requests } = readings.activity { requests } else { 0 };
+    observed.running_for = if observed.lifecycle < Lifecycle::Running { Millis(0) } else { readings.uptime };
+    observed.used = readings.used;
 }
 
 fn write_failures(observed: &mut ObservedReplica, report: &mut ReplicaReport) {

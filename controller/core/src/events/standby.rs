@@ -67,6 +67,15 @@ pub(super) fn update(
     }
 }
 
+/// Does what [`update`] does for a report that differs from the last one only in its readings.
+pub(super) fn unchanged(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+    match &ctx.state.replicas.at(slot).standby {
+        None => note_if_oversized(ctx, slot),
+        Some(standby) if standby.order.is_none() => note_start_memory(ctx, slot),
+        Some(_) => {}
+    }
+}
+
 /// Adjusts the wanted count when an agent has woken a replica, or has put it back into standby.
 fn follow_state_change(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, was_standby: bool) {
     let replica = ctx.state.replicas.at(slot);

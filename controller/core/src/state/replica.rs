@@ -139,6 +139,8 @@ pub enum Reachability {
 pub struct ObservedReplica {
     /// Counts from 1; 0 before the first report.
     pub attempt: u32,
+    /// See `ReplicaReport::version`.
+    pub version: u32,
     /// `None` while nothing has failed, which keeps most replicas small. See [`Self::failures`].
     pub failed: Option<Box<ReplicaFailures>>,
     pub lifecycle: Lifecycle,
@@ -330,6 +332,11 @@ impl Replica {
             (false, ReplicaRole::Outdated) => (counts.outdated, counts.outdated_ready) = (1, ready),
         }
         counts
+    }
+
+    /// Returns false while its start order is not among those that its agent has acknowledged.
+    pub fn has_reached_agent(&self, acknowledged: OrderSequence) -> bool {
+        self.start_order.is_none_or(|order| order <= acknowledged)
     }
 
     pub fn is_canary(&self) -> bool {

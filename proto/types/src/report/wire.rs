@@ -1,10 +1,10 @@
 use bellows_proto::{node, types as proto};
 use proto::ended::Exit;
 
-use super::{Activity, AgentReport, ExitStatus, Lifecycle, NodeUsage, ReplicaReport, Termination};
+use super::{Activity, AgentReport, ExitStatus, InventoryDigest, InventorySummary, Lifecycle, NodeUsage, ReplicaReadings, ReplicaReport, Termination};
 use crate::ids::{AppId, LastOrder, OrderSequence, RevisionNumber, SessionId, SpecDigest};
 use crate::time::Timestamp;
-use crate::units::{Millis, Permille};
+use crate::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 use crate::wire::{InvalidField, check_count, check_text, convert_all, convert_required, truncated};
 
 /// Replicas of one node in one message, ended ones included: 20 times what one machine has been shown to run.
@@ -24,6 +24,10 @@ impl AgentReport {
             replicas: self.replicas.into_iter().map(Into::into).collect(),
             refused: self.rejected.into_iter().map(Into::into).collect(),
             allowed: self.allowances_version,
+            summary: self.summary.map(|summary| node::InventorySummary {
+                digest: summary.digest.0,
+                readings: summary.readings.into_iter().map(Into::into).collect(),
+            }),
         }
     }
 }
@@ -33,13 +37,51 @@ impl TryFrom<node::Report> for AgentReport {
 
     fn try_from(report: node::Report) -> Result<Self, InvalidField> {
         check_count("refused", report.refused.len(), MAX_REJECTED)?;
+        check_count("summary.readings", report.summary.as_ref().map_or(0, |one| one.readings.len()), MAX_REPLICAS)?;
         Ok(Self {
             acknowledged: OrderSequence(report.acknowledged),
             usage: report.load.map(Into::into),
             replicas: ReplicaReport::list_from_wire("replicas", report.replicas)?,
             rejected: convert_all("refused", report.refused)?,
             allowances_version: report.allowed,
+            summary: report.summary.map(|summary| InventorySummary {
+                digest: InventoryDigest(summary.digest),
+                readings: summary.readings.into_iter().map(Into::into).collect(),
+            }),
         })
+    }
+}
+
+impl From<ReplicaReadings> for node::ReplicaReadings {
+    fn from(readings: ReplicaReadings) -> Self {
+        let (idle_ms, requests) = match readings.activity {
+            Activity::Busy { requests } => (None, requests),
+            Activity::Idle { duration } => (Some(duration.0), 0),
+        };
+        Self {
+            running_ms: readings.uptime.0,
+            idle_ms,
+            requests,
+            cpu_milli: readings.used.cpu.0,
+            memory_bytes: readings.used.memory.0,
+            cpu_throttled_permille: readings.cpu_throttled.0,
+            busy_mark: readings.busy_mark,
+            unanswered: readings.unanswered,
+        }
+    }
+}
+
+impl From<node::ReplicaReadings> for ReplicaReadings {
+    fn from(readings: node::ReplicaReadings) -> Self {
+        let busy = Activity::Busy { requests: readings.requests };
+        Self {
+            uptime: Millis(readings.running_ms),
+            activity: readings.idle_ms.map_or(busy, |idle_ms| Activity::Idle { duration: Millis(idle_ms) }),
+            used: Resources { cpu: CpuMilli(readings.cpu_milli), memory: Bytes(readings.memory_bytes) },
+            cpu_throttled: Permille(readings.cpu_throttled_permille),
+            busy_mark: readings.busy_mark,
+            unanswered: readings.unanswered,
+        }
     }
 }
 
@@ -104,6 +146,7 @@ impl From<ReplicaReport> for node::ReplicaReport {
             cpu_throttled_permille: report.cpu_throttled.0,
             last_exit: report.last_exit.map(Into::into),
             standby: report.standby.map(|standby| (*standby).into()),
+            version: report.version,
         }
     }
 }
@@ -146,6 +189,7 @@ impl TryFrom<node::ReplicaReport> for ReplicaReport {
             lost_readiness: report.lost_readiness,
             stops_for_room: report.stops_for_room,
             cpu_throttled: Permille(report.cpu_throttled_permille),
+            version: report.version,
             standby: report
                 .standby
                 .map(|standby| convert_required("standby", Some(standby)).map(Box::new))
@@ -281,6 +325,22 @@ mod tests {
         let order = node::RefusedOrder { replica: valid().id, ..Default::default() };
         let report = node::Report { refused: vec![order], ..Default::default() };
         assert!(convert(report).expect_err("no cause").starts_with("refused[0].why: value 0 is unknown"));
+    }
+
+    #[test]
+    fn a_summary_survives_the_wire() {
+        let busy = ReplicaReadings {
+            uptime: Millis(1),
+            activity: Activity::Busy { requests: 2 },
+            used: Resources { cpu: CpuMilli(3), memory: Bytes(4) },
+            cpu_throttled: Permille(5),
+            busy_mark: true,
+            unanswered: false,
+        };
+        let readings = vec![busy, ReplicaReadings { unanswered: true, ..ReplicaReadings::default() }];
+        let summary = Some(InventorySummary { digest: InventoryDigest(u64::MAX), readings });
+        let report = AgentReport { summary, ..AgentReport::default() };
+        assert_eq!(convert(report.clone().into_wire(SessionId(1))), Ok(report));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use bellows_core::input::{
 use bellows_core::state::routes::{PublishedApp, RouteReplica, RouteUpdate};
 use bellows_types::app::StandbyTerms;
 use bellows_types::reason::{ROOM, Reason};
-use bellows_types::report::{KernelResource, StandbyState};
+use bellows_types::report::{KernelResource, ReportPacker, StandbyState};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Permille, Resources};
 
@@ -44,6 +44,10 @@ pub struct FakeAgent {
     /// Number of stops to reject as busy.
     pub busy_rejections: u32,
     pub acknowledged: OrderSequence,
+    pub packer: ReportPacker,
+    pub inventory_requests: u32,
+    /// It sends complete heartbeats, as earlier releases do.
+    pub is_without_summaries: bool,
     pub replicas: BTreeMap<ReplicaId, FakeReplica>,
     /// Terminated, and acknowledged by a leader.
     pub remembered: Vec<ReplicaReport>,
@@ -166,6 +170,11 @@ impl FakeReplica {
 impl FakeAgent {
     pub fn inventory(&mut self, now: Timestamp) -> Vec<ReplicaReport> {
         self.replicas.values_mut().map(|replica| replica.report(now)).collect()
+    }
+
+    pub fn request_inventory(&mut self) {
+        self.inventory_requests += 1;
+        self.packer.request_inventory();
     }
 
     pub fn traffic_report(&self) -> TrafficReport {
@@ -354,7 +363,15 @@ impl FakeAgent {
         });
         let (acknowledged, allowances_version) = (self.acknowledged, self.allowances_version);
         let replicas = self.inventory(now);
-        AgentReport { acknowledged, usage, replicas, rejected: std::mem::take(&mut self.rejected), allowances_version }
+        let rejected = std::mem::take(&mut self.rejected);
+        self.pack(AgentReport { acknowledged, usage, replicas, rejected, allowances_version, summary: None })
+    }
+
+    fn pack(&mut self, mut report: AgentReport) -> AgentReport {
+        if !self.is_without_summaries {
+            self.packer.pack(&mut report);
+        }
+        report
     }
 
     /// Returns what changed since the last report.
@@ -363,13 +380,8 @@ impl FakeAgent {
         let replicas = changed.map(|replica| replica.report(now)).collect();
         self.unconfirmed = false;
         let (acknowledged, allowances_version) = (self.acknowledged, self.allowances_version);
-        AgentReport {
-            acknowledged,
-            usage: None,
-            replicas,
-            rejected: std::mem::take(&mut self.rejected),
-            allowances_version,
-        }
+        let rejected = std::mem::take(&mut self.rejected);
+        self.pack(AgentReport { acknowledged, usage: None, replicas, rejected, allowances_version, summary: None })
     }
 
     /// Starts a replica for waiting requests if there is an allowance. The leader gets the report before the request counts.

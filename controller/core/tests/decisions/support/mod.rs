@@ -114,6 +114,7 @@ impl TestCluster {
                 self.replies.insert(token.0, outcome);
             }
             Effect::Unanswered { why, .. } => self.notes.push(format!("unanswered: {why}")),
+            Effect::RequestInventory { node, .. } => self.agents.entry(node).or_default().request_inventory(),
             Effect::Notice { node, notice, .. } => self.notices.entry(node).or_default().push(notice),
             Effect::KeepImages { node, digests, .. } => drop(self.kept_images.insert(node, digests)),
             Effect::ReadMetrics { node, session, apps, stopped } => {
@@ -240,7 +241,8 @@ impl TestCluster {
         agent.acknowledged = OrderSequence(0);
         agent.facts.allowances.clone_from(&agent.allowances);
         agent.allowances_version = 0;
-        let (facts, inventory) = (agent.facts.clone(), agent.inventory(now));
+        let (facts, mut inventory) = (agent.facts.clone(), agent.inventory(now));
+        agent.packer = bellows_types::report::ReportPacker::new(&mut inventory);
         let remembered = agent.remembered.clone();
         let (apps, report) = (agent.traffic.keys().copied().collect(), agent.traffic_report());
         self.send_to_leader(Input::Hello { node, session, facts: Box::new(facts), inventory, remembered });
