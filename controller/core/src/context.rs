@@ -20,7 +20,7 @@ use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
 pub use crate::model::command::LEADER;
-/// Running agents find a new leader within this time after a failover.
+/// Running agents find a new leader within this time after a failover, and after `Limits::reconnect_spread`.
 pub const NODES_CONNECT_WITHIN: Millis = Millis(3_000);
 
 /// One step of the leader.
@@ -219,13 +219,13 @@ impl<'a> ClusterView<'a> {
 
     /// Returns whether nodes that did not report to this leader yet may run replicas.
     pub fn may_miss_replicas(&self) -> bool {
-        self.now < self.state.since + self.limits.unknown_grace && !self.state.is_accounted()
+        self.now < self.state.reports_due && !self.state.is_accounted()
     }
 
     /// Returns until when a new leader starts no replica for an app's metrics, schedule or override. They give the whole count at once,
     /// and the earlier leader may have started those replicas after its last record, on nodes that are still connecting.
     pub fn starts_postponed_until(&self, app: AppId) -> Option<Timestamp> {
-        let until = self.state.since + NODES_CONNECT_WITHIN;
+        let until = self.state.since + NODES_CONNECT_WITHIN + self.limits.reconnect_spread(self.model.nodes.len());
         let status = self.state.apps.get(&app).filter(|status| self.now < until && status.requests.held == 0)?;
         let scaling = status.scaling.as_ref()?;
         ((!scaling.metrics.is_empty() || scaling.bounds.policy.is_some()) && self.may_miss_replicas()).then_some(until)

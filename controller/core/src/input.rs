@@ -16,6 +16,7 @@ use crate::task::{TaskId, TaskResult};
 use bellows_types::app::AppSpec;
 use bellows_types::metric_reading::MetricReading;
 use bellows_types::request_totals::MeteredRequests;
+use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, Millis, Resources};
 use bellows_types::volume::VolumeReport;
 
@@ -23,6 +24,8 @@ use bellows_types::volume::VolumeReport;
 pub enum Input {
     /// Time passed. Sent at least every `Limits::tick`.
     Tick,
+    /// What agents have sent since this time may not have been read yet. Precedes a tick.
+    Backlog { since: Timestamp },
     /// Raft committed a command. Every member applies it, in the order of the log.
     Committed {
         index: LogIndex,

@@ -39,7 +39,7 @@ pub struct Limits {
     /// Two of the slowest heartbeats and 0.3 s for the network. Late nodes get replicas only when no other node has room.
     pub node_late_after: Millis,
     /// How long a new leader waits for nodes that it never heard. An agent finds it within its longest reconnect pause (2 s) and one
-    /// rejected attempt (2 s); twice that and two heartbeats are 10 s.
+    /// rejected attempt (2 s); twice that and two heartbeats are 10 s. [`Self::reconnect_spread`] is added.
     pub unknown_grace: Millis,
     /// More lost nodes than this ...
     pub suspicious_losses: u32,
@@ -149,6 +149,13 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Returns the period over which the agents spread their connections to a new leader: one heartbeat for each full
+    /// 500 nodes. A TLS handshake and a hello take about a millisecond, so half of a core is left for the other agents.
+    pub fn reconnect_spread(&self, nodes: usize) -> Millis {
+        const NODES_PER_HEARTBEAT: u64 = 500;
+        Millis(self.heartbeat.0 * (nodes as u64 / NODES_PER_HEARTBEAT))
+    }
+
     /// Returns `base` doubled `level - 1` times, but at most `most`.
     pub fn doubled(base: Millis, most: Millis, level: u32) -> Millis {
         let factor = 1u64 << level.saturating_sub(1).min(32);

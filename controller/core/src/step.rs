@@ -102,11 +102,11 @@ impl Core {
 
     pub fn step(&mut self, now: Timestamp, input: Input) -> Vec<Effect> {
         // Ticks come far more often, so this process has not run meanwhile.
-        let was_paused = now >= self.now + self.config.limits.node_late_after;
+        let paused_since = Some(self.now).filter(|last| now >= *last + self.config.limits.node_late_after);
         self.now = self.now.max(now);
         let mut effects = Vec::new();
-        if was_paused {
-            self.as_leader(&mut effects, liveness::leader_resumed);
+        if let Some(since) = paused_since {
+            self.as_leader(&mut effects, |ctx| liveness::leader_behind(ctx, since));
         }
         match input {
             Input::Committed { index, token, command } => self.committed(index, token, &command, &mut effects),
@@ -198,6 +198,8 @@ impl Core {
     fn became_leader(&mut self, term: u64, effects: &mut Vec<Effect>) {
         let fence = Fence { incarnation: self.model.incarnation, term };
         let mut state = ClusterState::new(fence, self.now, self.config.limits.measured_after);
+        let limits = &self.config.limits;
+        state.reports_due = self.now + limits.unknown_grace + limits.reconnect_spread(self.model.nodes.len());
         state.leadership_id = self.config.leadership_id;
         state.offered_feature_level = self.config.feature_level;
         state.pools = PoolsStatus::new(&self.config.pools);
@@ -334,6 +336,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             ctx.state.operations.due = true;
             ctx.state.certificates.due = true;
         }
+        Input::Backlog { since } => liveness::leader_behind(ctx, since),
         Input::Quorum { heard } => {
             let regained = heard && !ctx.state.has_quorum;
             ctx.state.has_quorum = heard;

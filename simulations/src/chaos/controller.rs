@@ -30,6 +30,8 @@ pub(crate) struct SimulatedController {
     /// Number of times that the process was started.
     pub(crate) life: u64,
     pub(crate) paused_until: u64,
+    /// It reads no messages of agents meanwhile, but goes on leading.
+    pub(crate) behind: std::ops::Range<u64>,
     pub(crate) slow_disk_until: u64,
     /// The term in which it leads.
     pub(crate) leading_term: Option<u64>,
@@ -54,6 +56,7 @@ impl SimulatedController {
             core: core::Core::new(core::Config::default()),
             life: 0,
             paused_until: 0,
+            behind: 0..0,
             slow_disk_until: 0,
             leading_term: None,
             quorum: false,
@@ -170,6 +173,9 @@ impl Simulation {
         }
         // Every `Limits::tick` = 100 ms.
         if controller.leading_term.is_some() && controller.ticks.is_multiple_of(2) {
+            if controller.behind.contains(&self.now) {
+                inputs.push_back(Input::Backlog { since: Timestamp(controller.behind.start + controller.clock_offset) });
+            }
             inputs.push_back(Input::Tick);
         }
         self.schedule_in(TICK_MS, SimulationEvent::ControllerTick { controller: index, life });
@@ -409,6 +415,7 @@ impl Simulation {
             Effect::StartTask { id, task } => self.start_task(index, id, task),
             Effect::CancelTask { id } => self.cancel_task(id),
             Effect::Event(event) => {
+                self.check_loss(index, &event);
                 self.counts.count(super::client_workload::event_name(&event));
                 self.event_log.describe(self.now, || super::client_workload::describe_event(&event));
             }

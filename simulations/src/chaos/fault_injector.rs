@@ -29,7 +29,8 @@ impl Simulation {
             17..25 => self.isolate_servers(),
             25..28 => self.block_inbound(),
             28..36 => self.fail_controller(),
-            36..39 => self.stall_controller(),
+            36..38 => self.stall_controller(),
+            38 => self.overload_leader(),
             39..42 => self.stall_isolated_leader(),
             42..45 => self.slow_disk(),
             45..55 => self.fail_agent(),
@@ -164,6 +165,26 @@ impl Simulation {
         let length = self.random_duration(500, 6_000);
         self.counts.count("leaders stalled");
         self.stall(controller, length);
+    }
+
+    /// The leader keeps its quorum, and reads the messages of its agents only afterwards.
+    fn overload_leader(&mut self) {
+        let controller = self.leader().unwrap_or(0);
+        let length = self.random_duration(500, 6_000);
+        if !self.controllers[controller].behind.contains(&self.now) {
+            self.counts.count("leaders overloaded");
+            self.event_log.note(self.now, "controller falls behind", controller as u64, length);
+            self.controllers[controller].behind = self.now..self.now + length;
+        }
+    }
+
+    /// Checks invariant 69. The leader learns of its backlog at the first tick after a heartbeat interval.
+    pub(crate) fn check_loss(&mut self, controller: ControllerIndex, event: &bellows_core::effect::Event) {
+        let behind = self.controllers[controller].behind.clone();
+        let is_known = (behind.start + 1_200..behind.end).contains(&self.now);
+        if is_known && event.kind == bellows_core::effect::EventKind::NodeLost {
+            self.invariants.violate(69, format!("{}, while the leader is behind since {}", event.reason.text, behind.start));
+        }
     }
 
     /// When the leader resumes, it still believes that it leads and cannot learn otherwise for a while. This is the

@@ -1,6 +1,6 @@
 //! The number and the rule of each invariant. `invariants` and the workloads check them.
 
-pub const INVARIANTS: [(u32, &str); 68] = [
+pub const INVARIANTS: [(u32, &str); 69] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -72,4 +72,5 @@ pub const INVARIANTS: [(u32, &str); 68] = [
     (66, "a booking starts once its sources have ended"),
     (67, "under constant demand, evictions cease"),
     (68, "without a rollback, a recreated app starts no older code than it has run, also after a failed migration"),
+    (69, "a leader that is behind declares no node lost"),
 ];

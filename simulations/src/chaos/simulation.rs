@@ -282,6 +282,9 @@ impl Simulation {
             }
             _ => return None,
         };
-        Some(self.controllers[controller].paused_until).filter(|until| *until > self.now)
+        let known = &self.controllers[controller];
+        let is_from_agent = matches!(event, SimulationEvent::ToController { .. } | SimulationEvent::StreamClosed { .. });
+        let until = if is_from_agent { known.paused_until.max(known.behind.end) } else { known.paused_until };
+        Some(until).filter(|until| *until > self.now)
     }
 }

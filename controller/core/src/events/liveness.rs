@@ -29,28 +29,41 @@ pub fn schedule_check(ctx: &mut LeaderContext<'_>, node: NodeId) {
         return;
     };
     if status.liveness != Liveness::Lost {
-        let lost = lost_at(status, ctx.state.since, ctx.limits);
+        let lost = lost_at(status, ctx.state.reports_due, ctx.limits);
         let late = status.heard + ctx.limits.node_late_after;
         let at = if late > ctx.now { lost.min(late) } else { lost };
         ctx.state.timers.insert((at, Timer::Node(node)));
     }
 }
 
-fn lost_at(status: &NodeStatus, leader_since: Timestamp, limits: &Limits) -> Timestamp {
-    let from = if status.ever_heard { status.heard } else { (leader_since + limits.unknown_grace).max(status.heard) };
+fn lost_at(status: &NodeStatus, reports_due: Timestamp, limits: &Limits) -> Timestamp {
+    let mut at = status.heard + limits.node_lost_after;
+    if !status.ever_heard {
+        at = at.max(reports_due);
+    }
     // Also after a report: it may have waited in a connection that the agent has given up.
-    status.awaited_since.map_or(from, |since| since + limits.unknown_grace).max(status.heard + limits.node_lost_after)
+    status.awaited_since.map_or(at, |since| at.max(since + limits.unknown_grace))
 }
 
-/// Gives the nodes as long to report as a new leader does. Their silence during the leader's own pause says nothing about them.
+/// The leader has not read what agents have sent since this time, because it is overloaded or was paused. The silence
+/// of a node says nothing about it meanwhile, and its agent may have to connect again.
 ///
-/// A node that has stayed silent since an earlier pause gets no more time, so that repeated pauses hide no loss.
-pub fn leader_resumed(ctx: &mut LeaderContext<'_>) {
+/// Each node gets as long to report as with a new leader. Only the time in which the leader is not behind counts towards
+/// that. It adds up for a node that stays silent, so repeated pauses hide no loss.
+pub fn leader_behind(ctx: &mut LeaderContext<'_>, since: Timestamp) {
+    if ctx.now < since + ctx.limits.heartbeat {
+        return;
+    }
+    let since = since.max(std::mem::replace(&mut ctx.state.behind_at, ctx.now));
+    let delay = ctx.now - since;
+    // A wait that has ended does not begin again: the ingresses were told that all replicas are known.
+    if since < ctx.state.reports_due && !ctx.state.route_changes.complete {
+        ctx.state.reports_due = ctx.state.reports_due + delay;
+    }
     for node in ctx.model.nodes.keys() {
         let Some(status) = ctx.state.node_mut(*node) else { continue };
-        if status.awaited_since.is_none_or(|since| status.heard >= since) {
-            status.awaited_since = Some(ctx.now);
-        }
+        let still_awaited = status.awaited_since.filter(|awaited| status.heard < *awaited);
+        status.awaited_since = Some(still_awaited.map_or(ctx.now, |awaited| awaited + delay));
     }
 }
 
@@ -64,7 +77,7 @@ pub fn check(ctx: &mut LeaderContext<'_>, node: NodeId) {
         return;
     }
     let silence = ctx.now - status.heard;
-    if ctx.now < lost_at(status, ctx.state.since, ctx.limits) {
+    if ctx.now < lost_at(status, ctx.state.reports_due, ctx.limits) {
         let (now, late) = (ctx.now, ctx.now >= status.heard + ctx.limits.node_late_after);
         if let Some(status) = ctx.state.node_mut(node) {
             status.late = late;

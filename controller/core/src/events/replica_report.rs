@@ -251,7 +251,7 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaReport) 
         other => other,
     };
     let reason = std::mem::take(&mut report.reason);
-    let is_inherited = id.fence != ctx.state.fence && ctx.now < ctx.state.since + ctx.limits.unknown_grace;
+    let is_inherited = id.fence != ctx.state.fence && ctx.now < ctx.state.reports_due;
     let unordered = match reason.code == ALLOWANCE {
         _ if report.parked || lifecycle >= Lifecycle::Stopping => None,
         _ if is_inherited => Some(UnorderedStart::EarlierLeader),

@@ -90,7 +90,7 @@ fn resubscribe(ctx: &mut LeaderContext<'_>, app: AppId) {
 
 /// Returns whether all replicas are known: no node that did not report yet can run others.
 fn is_complete(view: &ClusterView<'_>) -> bool {
-    view.state.all_accounted || view.now >= view.state.since + view.limits.unknown_grace
+    view.state.all_accounted || view.now >= view.state.reports_due
 }
 
 /// Lets the ingresses know when an app with `no_wake` has gone to zero, or has left it.

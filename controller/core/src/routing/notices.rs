@@ -17,6 +17,9 @@ pub fn send_notices(ctx: &mut LeaderContext<'_>) {
     if !std::mem::take(&mut ctx.state.route_changes.nodes_changed) {
         return;
     }
+    // Each node that connects to a new leader would change the peers of eight others, so those wait for the last one.
+    let is_ring_complete = !ctx.view().may_miss_replicas();
+    ctx.state.route_changes.nodes_changed = !is_ring_complete;
     node_ports::collect(ctx);
     let linked =
         ctx.state.nodes().filter(|(_, status)| status.liveness != Liveness::Lost && !status.facts.ingress.is_empty());
@@ -30,7 +33,9 @@ pub fn send_notices(ctx: &mut LeaderContext<'_>) {
             ctx.model.nodes.get(&node).is_some_and(|known| matches!(known.state, NodeState::Draining { .. }));
         let session = ctx.state.node_mut(node).and_then(|status| status.session.as_mut());
         let Some(session) = session.filter(|session| session.live) else { continue };
-        let is_known = |sent: &NodeNotice| sent.draining == draining && sent.peers.iter().eq(peers_of(node, &ring));
+        let is_known = |sent: &NodeNotice| {
+ sent.draining == draining && (!is_ring_complete || sent.peers.iter().eq(peers_of(node, &ring)))
+};
         if !session.notice.as_deref().is_some_and(is_known) {
             let notice = NodeNotice { draining, peers: peers_of(node, &ring).cloned().collect() };
             session.notice = Some(Box::new(notice.clone()));

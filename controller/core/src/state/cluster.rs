@@ -49,6 +49,10 @@ pub struct ClusterState {
     pub quotas: super::quotas::QuotaSums,
     /// Since when this member leads.
     pub since: Timestamp,
+    /// Until when it waits for the nodes that it has never heard.
+    pub reports_due: Timestamp,
+    /// The last time at which it was behind with the messages of agents.
+    pub behind_at: Timestamp,
     /// Every node that may run replicas unknown to this leader has reported or is lost.
     pub all_accounted: bool,
     /// `may_miss_replicas` at the last plan.
@@ -139,6 +143,8 @@ impl ClusterState {
             leadership_id: 0,
             quotas: Default::default(),
             since: now,
+            reports_due: now,
+            behind_at: now,
             all_accounted: false,
             had_unknown_nodes: false,
             ended_runs: Default::default(),

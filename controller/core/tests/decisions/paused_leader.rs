@@ -1,8 +1,9 @@
-//! A leader whose process does not run for a while, as during the migration of its virtual machine.
+//! A leader that was paused or is behind takes no node for lost, and a new one waits for agents that connect in turns.
 
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
+use bellows_core::ids::NodeId;
 use bellows_core::input::Input;
 use bellows_core::state::node::Liveness;
 use bellows_types::Millis;
@@ -10,18 +11,72 @@ use bellows_types::Millis;
 use crate::support::TestCluster;
 use crate::support::app::resources;
 
-#[test]
-fn its_own_pause_loses_no_node_and_repeated_pauses_hide_no_loss() {
+/// Returns a node that keeps running, and one that has just died.
+fn alive_and_dead() -> (TestCluster, [NodeId; 2]) {
     let mut cluster = TestCluster::new(Config::default());
     let nodes = ["alive", "dead"].map(|name| cluster.join(name, resources(1_000, 1_024), BTreeMap::new()));
     cluster.run(Millis(20_000));
-    cluster.agents.entry(nodes[1]).or_default().silent = true;
+    set_silent(&mut cluster, nodes[1], true);
     cluster.run(Millis(100));
-    for of_dead in [Liveness::Up, Liveness::Lost] {
+    (cluster, nodes)
+}
+
+fn set_silent(cluster: &mut TestCluster, node: NodeId, is_silent: bool) {
+    cluster.agents.entry(node).or_default().silent = is_silent;
+}
+
+fn liveness(cluster: &TestCluster, nodes: [NodeId; 2]) -> [Liveness; 2] {
+    nodes.map(|node| cluster.core.view().node(node).expect("it has joined").liveness)
+}
+
+#[test]
+fn its_own_pause_loses_no_node_and_repeated_pauses_hide_no_loss() {
+    let (mut cluster, nodes) = alive_and_dead();
+    // The leader listens for 4 s between its pauses, and a node has 10 s.
+    for of_dead in [Liveness::Up, Liveness::Up, Liveness::Lost] {
         cluster.now = cluster.now + Millis(25_000);
         cluster.step(Input::Tick);
-        let liveness = nodes.map(|node| cluster.core.view().node(node).expect("it has joined").liveness);
-        assert_eq!(liveness, [Liveness::Up, of_dead]);
-        cluster.run(Millis(2_000));
+        assert_eq!(liveness(&cluster, nodes), [Liveness::Up; 2]);
+        cluster.run(Millis(4_000));
+        assert_eq!(liveness(&cluster, nodes), [Liveness::Up, of_dead]);
     }
+}
+
+#[test]
+fn a_leader_that_is_behind_declares_no_node_lost_until_it_has_caught_up() {
+    let (mut cluster, nodes) = alive_and_dead();
+    set_silent(&mut cluster, nodes[0], true);
+    let since = cluster.now;
+    for _ in 0..600 {
+        cluster.step(Input::Backlog { since });
+        cluster.run(Millis(100));
+    }
+    assert_eq!(liveness(&cluster, nodes), [Liveness::Up; 2]);
+
+    set_silent(&mut cluster, nodes[0], false);
+    cluster.run(Millis(10_200));
+    assert_eq!(liveness(&cluster, nodes), [Liveness::Up, Liveness::Lost]);
+}
+
+#[test]
+fn a_short_backlog_does_not_delay_a_loss() {
+    let (mut cluster, nodes) = alive_and_dead();
+    for _ in 0..46 {
+        cluster.step(Input::Backlog { since: bellows_types::Timestamp(cluster.now.0 - 900) });
+        cluster.run(Millis(100));
+    }
+    assert_eq!(liveness(&cluster, nodes), [Liveness::Up, Liveness::Lost]);
+}
+
+#[test]
+fn a_new_leader_of_many_nodes_waits_for_the_last_turn() {
+    let mut cluster = TestCluster::new(Config::default());
+    let nodes: Vec<_> =
+        (0..500).map(|number| cluster.join(&format!("n{number}"), resources(1_000, 1_024), BTreeMap::new())).collect();
+    set_silent(&mut cluster, nodes[1], true);
+    cluster.elect_leader();
+    cluster.run(Millis(10_800));
+    assert_eq!(liveness(&cluster, [nodes[0], nodes[1]]), [Liveness::Up, Liveness::Unknown]);
+    cluster.run(Millis(400));
+    assert_eq!(liveness(&cluster, [nodes[0], nodes[1]]), [Liveness::Up, Liveness::Lost]);
 }
