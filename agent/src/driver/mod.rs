@@ -191,7 +191,9 @@ impl Driver {
                 DriverEvent::KeepImages(digests) => self.images.keep(&digests),
                 DriverEvent::Draining(is_draining) => self.data_plane.set_draining(is_draining),
                 DriverEvent::LinkAddressChanged => self.announce_link_address(),
-                DriverEvent::InventoryRequested => self.connection.packer.iter_mut().for_each(ReportPacker::request_inventory),
+                DriverEvent::InventoryRequested => {
+                    self.connection.packer.iter_mut().for_each(ReportPacker::request_inventory)
+                }
                 DriverEvent::Close => open = false,
                 DriverEvent::Refused(cause) => refused = Some(cause),
             }

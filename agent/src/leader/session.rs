@@ -229,7 +229,14 @@ impl SessionClient {
         let heartbeat = Duration::from_millis(greeting.heartbeat_ms);
         tracing::info!(cluster = greeting.cluster, %fence, %session, "session with the leader");
         let wants_volumes = greeting.capabilities.iter().any(|name| name == capability::VOLUME_GENERATIONS);
-        let greeted = LeaderGreeting { leadership, session, heartbeat, wants_volumes, wants_summaries: greeting.wants_summaries, sender };
+        let greeted = LeaderGreeting {
+            leadership,
+            session,
+            heartbeat,
+            wants_volumes,
+            wants_summaries: greeting.wants_summaries,
+            sender,
+        };
         if self.send(DriverEvent::Greeting(greeted)).await.is_err() {
             return Ok(Ok(SessionEnd::Closed));
         }

@@ -120,6 +120,7 @@ pub fn greeting(fence: Fence, session: u64) -> to_agent::Body {
         heartbeat_ms: 50,
         leadership: 0,
         restored_unix_ms: 0,
+        wants_summaries: false,
         wants_statistics: false,
         capabilities: Vec::new(),
     })

@@ -6,9 +6,6 @@ use serde::Serialize;
 
 use crate::source::Overview;
 
-/// Rows in the table of replicas. The page also shows the total number.
-const MAX_REPLICAS: usize = 500;
-
 #[derive(Serialize)]
 pub(super) struct Snapshot {
     cluster: String,
@@ -98,8 +95,8 @@ impl Snapshot {
             version: status.version,
             nodes: overview.nodes.into_iter().map(Node::new).collect(),
             apps: overview.apps.into_iter().map(App::new).collect(),
-            replicas_total: overview.replicas.len(),
-            replicas: overview.replicas.into_iter().take(MAX_REPLICAS).map(Replica::new).collect(),
+            replicas_total: overview.replicas_total,
+            replicas: overview.replicas.into_iter().map(Replica::new).collect(),
         }
     }
 }

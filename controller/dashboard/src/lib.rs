@@ -14,6 +14,7 @@ mod frame;
 mod live;
 mod page;
 mod pages;
+mod reading;
 mod sessions;
 mod source;
 mod updates;
@@ -30,9 +31,10 @@ use axum::routing::{get, post};
 use tokio::sync::Semaphore;
 
 pub use pages::{PageKind, render_on_leader, render_without_leader};
+pub use reading::{CoreReader, CoreSource, read_rows, read_value};
 pub use source::{
-    AppSample, CLUSTER, CoreReader, Overview, PageAction, PageClient, PageHost, SampleResolution, SignalSample,
-    TrafficSummary, UsageSample, ViewSource,
+    AppSample, CLUSTER, Overview, PageAction, PageClient, PageHost, SampleResolution, SignalSample, TrafficSummary,
+    UsageSample, ViewSource,
 };
 
 const MAX_OPEN_PAGES: usize = 64;

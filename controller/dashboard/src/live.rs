@@ -12,7 +12,6 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
 
 use super::PageState;
 use super::data::{self, Snapshot};
@@ -45,11 +44,7 @@ impl Feed {
         let snapshots = Arc::new(watch::Sender::new(Arc::from("")));
         let (request, requests) = mpsc::channel(1);
         let publish = snapshots.clone();
-        tokio::spawn(async move {
-            if let Err(status) = publish_all(&*host, with_logs, &publish, requests).await {
-                tracing::debug!(status = status.message(), "live updates stopped");
-            }
-        });
+        tokio::spawn(async move { publish_all(&*host, with_logs, &publish, requests).await });
         Self { snapshots, request }
     }
 }
@@ -59,17 +54,22 @@ async fn publish_all(
     with_logs: bool,
     publish: &watch::Sender<Arc<str>>,
     mut requests: mpsc::Receiver<()>,
-) -> Result<(), Status> {
+) {
     let mut changes = host.changes();
     loop {
         tokio::select! {
-            changed = changes.changed() => if changed.is_err() { return Ok(()) },
-            request = requests.recv() => if request.is_none() { return Ok(()) },
+            changed = changes.changed() => if changed.is_err() { return },
+            request = requests.recv() => if request.is_none() { return },
         }
         if publish.receiver_count() > 0 {
-            let overview = host.overview(with_logs).await?;
-            let text = serde_json::to_string(&Snapshot::new(overview)).expect("strings and numbers can be serialized");
-            publish.send_replace(Arc::from(text));
+            match host.overview(with_logs).await {
+                Ok(overview) => {
+                    let text = serde_json::to_string(&Snapshot::new(overview));
+                    publish.send_replace(Arc::from(text.expect("strings and numbers can be serialized")));
+                }
+                // The next change brings another attempt.
+                Err(status) => tracing::debug!(status = status.message(), "a live update was skipped"),
+            }
             tokio::time::sleep(MIN_INTERVAL).await;
         }
     }

@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use bellows_core::Core;
 use bellows_core::model::App;
 use bellows_core::model::access::Account;
 use bellows_core::view::demand::{ScalingSignal, SignalRow};
@@ -16,6 +15,8 @@ use bellows_proto::operator::{
 use bellows_types::{AppId, Millis, NodeId, ReplicaId, Timestamp};
 use tokio::sync::watch;
 use tonic::Status;
+
+use crate::reading::CoreSource;
 
 /// Stands for all apps together.
 pub const CLUSTER: AppId = AppId(0);
@@ -60,19 +61,13 @@ pub trait PageHost: Send + Sync {
     async fn stopped(&self);
 }
 
-/// Reads the leader's state. The leader decides nothing meanwhile, so it must be quick.
-pub type CoreReader = Box<dyn FnOnce(&Core) + Send>;
-
 /// The controller that renders a view. Except for `members`, only the leader's answers are complete.
 #[tonic::async_trait]
-pub trait ViewSource: Send + Sync {
+pub trait ViewSource: CoreSource {
     /// Returns the account for which the other functions check and filter. A reader of the core must do that itself.
     fn visitor(&self) -> &Account;
 
     fn now(&self) -> Timestamp;
-
-    /// Returns after `reader` has run.
-    async fn read_core(&self, reader: CoreReader) -> Result<(), Status>;
 
     /// Finds an app. The error suggests a similar name.
     async fn app(&self, tenant: &str, name: &str) -> Result<App, Status>;
@@ -150,7 +145,13 @@ pub struct Overview {
     pub status: wire::StatusResponse,
     pub apps: Vec<wire::App>,
     pub nodes: Vec<wire::Node>,
+    /// The first [`Self::MAX_REPLICAS`].
     pub replicas: Vec<wire::Replica>,
+    pub replicas_total: usize,
+}
+
+impl Overview {
+    pub const MAX_REPLICAS: usize = 500;
 }
 
 #[derive(Clone, Copy, Debug, Default)]

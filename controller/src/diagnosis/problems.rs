@@ -6,9 +6,10 @@ use bellows_core::model::with_tenant_flag;
 use bellows_core::orphans::Orphan;
 use bellows_core::state::node::Liveness;
 use bellows_core::view::trouble::TroubleKind;
-use bellows_proto::operator::{App, ClusterProblem, Explanation};
+use bellows_dashboard::read_rows;
+use bellows_proto::operator::{App, BrokenLink, ClusterProblem, Explanation};
 use bellows_types::reason::{Reason, count};
-use bellows_types::{AppId, ExitStatus};
+use bellows_types::{AppId, ExitStatus, NodeId};
 use tonic::Status;
 
 use super::request_problems::RequestProblems;
@@ -33,91 +34,109 @@ pub(crate) async fn list(services: &Services, grant: Grant) -> Result<Vec<Cluste
             problems.push(problem("controller", &format!("m{}", member.id), (cause, next_step.to_owned())));
         }
     }
-    let telemetry = services.telemetry.clone();
-    let history = services.history.clone();
+    if grant.tenant.is_none() {
+        problems.extend(of_nodes(services).await?);
+        problems.extend(services.driver.read(|core| [of_data(core), of_pools(core)].concat()).await?);
+    }
+    problems.extend(of_apps(services, grant).await?);
+    Ok(problems)
+}
+
+async fn of_nodes(services: &Services) -> Result<Vec<ClusterProblem>, Status> {
     let renewal_margin_ms = CERTIFICATE_WARNING_MS.min(services.certificate_life.as_secs() * 1_000 / 3);
-    let read = move |core: &Core| {
-        let telemetry = telemetry.lock();
-        if grant.tenant.is_none() {
-            problems.extend(of_nodes(core, &telemetry, renewal_margin_ms));
-            problems.extend(of_data(core));
-            for pool in core.view().pools() {
-                problems.extend(pool.problems.iter().map(|text| problem("pool", &pool.name, cause_and_remedy(text))));
-            }
-        }
-        let mut apps = Vec::new();
-        for app in core.view().readable_apps(&grant) {
-            let spec = &app.current.spec;
-            let (impact, found) = of_app(core, &telemetry, &history, app);
-            apps.extend(
-                found.into_iter().map(|one| (impact, problem("app", &format!("{}/{}", spec.tenant, spec.name), one))),
-            );
-        }
-        apps.sort_by_key(|(impact, _)| *impact);
-        problems.extend(apps.into_iter().map(|(_, problem)| problem));
-        problems
+    let telemetry = services.telemetry.clone();
+    let broken_links = services.driver.read(move |core| super::links::broken_links(core, &telemetry.lock())).await?;
+    let telemetry = services.telemetry.clone();
+    let row = move |core: &Core, node| {
+        let broken = broken_links.get(&node).map_or(&[][..], Vec::as_slice);
+        Some(of_node(core, node, &telemetry.lock(), broken, renewal_margin_ms)).filter(|found| !found.is_empty())
     };
-    services.driver.read(read).await
+    Ok(read_rows(&services.driver, |core| Ok(core.view().node_ids()), row).await?.concat())
+}
+
+fn of_pools(core: &Core) -> Vec<ClusterProblem> {
+    let mut problems = Vec::new();
+    for pool in core.view().pools() {
+        problems.extend(pool.problems.iter().map(|text| problem("pool", &pool.name, cause_and_remedy(text))));
+    }
+    problems
+}
+
+/// Returns those with the worst impact first.
+async fn of_apps(services: &Services, grant: Grant) -> Result<Vec<ClusterProblem>, Status> {
+    let (telemetry, history) = (services.telemetry.clone(), services.history.clone());
+    let row = move |core: &Core, id| {
+        let app = core.model().apps.get(&id)?;
+        let (impact, found) = of_app(core, &telemetry.lock(), &history, app);
+        let name = || format!("{}/{}", app.current.spec.tenant, app.current.spec.name);
+        Some((impact, found.into_iter().map(|one| problem("app", &name(), one)).collect::<Vec<_>>()))
+    };
+    let mut apps = read_rows(&services.driver, move |core| Ok(core.view().readable_ids(&grant)), row).await?;
+    apps.sort_by_key(|(impact, _)| *impact);
+    Ok(apps.into_iter().flat_map(|(_, problems)| problems).collect())
 }
 
 fn problem(kind: &str, name: &str, (cause, next_step): (String, String)) -> ClusterProblem {
     ClusterProblem { kind: kind.to_owned(), name: name.to_owned(), cause, next_step }
 }
 
-fn of_nodes(core: &Core, telemetry: &TelemetryState, renewal_margin_ms: u64) -> Vec<ClusterProblem> {
+fn of_node(
+    core: &Core,
+    node: NodeId,
+    telemetry: &TelemetryState,
+    broken: &[BrokenLink],
+    renewal_margin_ms: u64,
+) -> Vec<ClusterProblem> {
     let mut problems = Vec::new();
-    let broken_links = super::links::broken_links(core, telemetry);
-    for (node, status) in core.state().into_iter().flat_map(|state| state.nodes()) {
-        let name = core.model().node_name(node);
-        let mut add = |cause, next_step: &str| problems.push(problem("node", &name, (cause, next_step.to_owned())));
-        if status.liveness == Liveness::Lost {
-            let volumes: Vec<&str> = core.model().volumes_on(node).map(String::as_str).collect();
-            let next_step = match &volumes[..] {
-                [] if core.model().pool_server_of(node).is_some() => {
-                    format!("wait until its pool replaces it, or run `bellows drain {name}` to have it deleted now")
-                }
-                [] => format!("check the server and its agent, or run `bellows node rm {name}`"),
-                _ => format!(
-                    "check the server and its agent. It has the only data of {}: if it is gone, run `bellows volume restore` for each, then `bellows node rm {name}`",
-                    volumes.join(", ")
-                ),
-            };
-            let when = if status.ever_heard { "at" } else { "before" };
-            add(format!("lost; last heard {when} {}", status.heard.utc()), &next_step);
-            continue;
-        }
-        if status.facts.is_disk_full {
-            add("its disk is full, so it starts no replicas".to_owned(), MAKE_ROOM);
-        } else if let Some((limit, 0)) = status.measured.headroom {
-            add(format!("out of {}", limit.name()), &format!("`bellows explain {name}` names the limit to raise"));
-        }
-        let broken = broken_links.get(&node).map_or(&[][..], Vec::as_slice);
-        if let Some((cause, next_step)) = super::links::problem(status, broken, core.model().nodes.len() > 1) {
-            add(cause, &next_step);
-        }
-        let Some(server) = telemetry.servers.get(&node) else { continue };
-        if server.reported.disk_free_bytes < server.reported.disk_bytes / 20 && !status.facts.is_disk_full {
-            add(format!("its disk has only {} MiB free", server.reported.disk_free_bytes >> 20), MAKE_ROOM);
-        }
-        if server.clock_difference_ms > MAX_CLOCK_DIFFERENCE_MS {
-            add(
-                format!("its clock differs from the leader's by {} s", server.clock_difference_ms / 1_000),
-                "turn on time synchronisation on both servers",
-            );
-        }
-        let soon = core.now().0 + CERTIFICATE_WARNING_MS;
-        if let Some(certificate) = server.reported.ingress_certificate.as_ref().filter(|one| one.ends_unix_ms < soon) {
-            add(
-                format!("the certificate {} expires within 21 days", certificate.path),
-                "replace that file and its key; the agent loads them without a restart",
-            );
-        }
-        if server.reported.certificate_ends_unix_ms < server.reported.clock_unix_ms.saturating_add(renewal_margin_ms) {
-            add(
-                "its certificate expires within 21 days, and was not renewed".to_owned(),
-                "upgrade its agent if it is older than the controllers, or read the agent's log",
-            );
-        }
+    let Some(status) = core.state().and_then(|state| state.node(node)) else { return problems };
+    let name = core.model().node_name(node);
+    let mut add = |cause, next_step: &str| problems.push(problem("node", &name, (cause, next_step.to_owned())));
+    if status.liveness == Liveness::Lost {
+        let volumes: Vec<&str> = core.model().volumes_on(node).map(String::as_str).collect();
+        let next_step = match &volumes[..] {
+            [] if core.model().pool_server_of(node).is_some() => {
+                format!("wait until its pool replaces it, or run `bellows drain {name}` to have it deleted now")
+            }
+            [] => format!("check the server and its agent, or run `bellows node rm {name}`"),
+            _ => format!(
+                "check the server and its agent. It has the only data of {}: if it is gone, run `bellows volume restore` for each, then `bellows node rm {name}`",
+                volumes.join(", ")
+            ),
+        };
+        let when = if status.ever_heard { "at" } else { "before" };
+        add(format!("lost; last heard {when} {}", status.heard.utc()), &next_step);
+        return problems;
+    }
+    if status.facts.is_disk_full {
+        add("its disk is full, so it starts no replicas".to_owned(), MAKE_ROOM);
+    } else if let Some((limit, 0)) = status.measured.headroom {
+        add(format!("out of {}", limit.name()), &format!("`bellows explain {name}` names the limit to raise"));
+    }
+    if let Some((cause, next_step)) = super::links::problem(status, broken, core.model().nodes.len() > 1) {
+        add(cause, &next_step);
+    }
+    let Some(server) = telemetry.servers.get(&node) else { return problems };
+    if server.reported.disk_free_bytes < server.reported.disk_bytes / 20 && !status.facts.is_disk_full {
+        add(format!("its disk has only {} MiB free", server.reported.disk_free_bytes >> 20), MAKE_ROOM);
+    }
+    if server.clock_difference_ms > MAX_CLOCK_DIFFERENCE_MS {
+        add(
+            format!("its clock differs from the leader's by {} s", server.clock_difference_ms / 1_000),
+            "turn on time synchronisation on both servers",
+        );
+    }
+    let soon = core.now().0 + CERTIFICATE_WARNING_MS;
+    if let Some(certificate) = server.reported.ingress_certificate.as_ref().filter(|one| one.ends_unix_ms < soon) {
+        add(
+            format!("the certificate {} expires within 21 days", certificate.path),
+            "replace that file and its key; the agent loads them without a restart",
+        );
+    }
+    if server.reported.certificate_ends_unix_ms < server.reported.clock_unix_ms.saturating_add(renewal_margin_ms) {
+        add(
+            "its certificate expires within 21 days, and was not renewed".to_owned(),
+            "upgrade its agent if it is older than the controllers, or read the agent's log",
+        );
     }
     problems
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bellows_core::Core;
 use bellows_core::input::{Input, Request, Requester};
 use bellows_core::model::command::Outcome;
+use bellows_dashboard::{CoreReader, CoreSource};
 use bellows_member::MemberId;
 use bellows_types::{Fence, NodeId};
 use futures_util::future::BoxFuture;
@@ -58,7 +59,8 @@ impl Handle {
         self.answer(DriverMessage::Query(query(reply)), result).await?
     }
 
-    /// Reads the core's state. `read` runs in the driver's loop, so it must be quick.
+    /// Reads the core's state. `read` runs in the driver's loop, so it must be quick: read lists with
+    /// [`bellows_dashboard::read_rows`].
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Core) -> T + Send + 'static,
@@ -168,6 +170,13 @@ impl Handle {
     }
 }
 
+#[tonic::async_trait]
+impl CoreSource for Handle {
+    async fn read_core(&self, reader: CoreReader) -> Result<(), Status> {
+        self.read(reader).await
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
@@ -205,7 +214,7 @@ mod tests {
     async fn a_silent_driver_is_reported_in_time() {
         let (handle, _unread) = handle_without_a_driver();
         for _ in 0..3 {
-            let status = handle.query(Query::Nodes).await.expect_err("no answer");
+            let status = handle.query(Query::Gauges).await.expect_err("no answer");
             assert_eq!(status.code(), tonic::Code::Unavailable);
             assert!(status.message().contains("did not answer"), "{status}");
         }

@@ -139,15 +139,6 @@ pub(super) type Reply<T> = oneshot::Sender<Result<T, Status>>;
 
 /// Reads the driver's state without changing it. A grant selects the apps that the answer covers.
 pub(crate) enum Query {
-    Apps(Grant, Reply<Vec<proto::App>>),
-    Replicas {
-        grant: Grant,
-        tenant: String,
-        app: String,
-        ended: bool,
-        reply: Reply<proto::ListReplicasResponse>,
-    },
-    Nodes(Reply<Vec<proto::Node>>),
     Status(Grant, Reply<proto::StatusResponse>),
     Settled {
         request: proto::AwaitRequest,
@@ -170,13 +161,6 @@ pub(crate) enum Query {
         request: Request,
         reply: Reply<AdmittedRequest>,
     },
-    /// Returns the running replicas of an app, of a node, or with this id. An empty subject selects all replicas of the tenant.
-    FindReplicas {
-        grant: Grant,
-        tenant: String,
-        subject: String,
-        reply: Reply<Vec<(NodeId, proto::Replica)>>,
-    },
     /// Checks that the caller may use a replica, and returns its node.
     NodeOf {
         by: Box<ApiCall>,
@@ -193,8 +177,6 @@ pub(crate) enum Query {
         node: NodeId,
         reply: Reply<String>,
     },
-    /// Returns the data of the web page.
-    Overview(Reply<Overview>),
     /// Returns the values for `/metrics`.
     Gauges(Reply<Gauges>),
     /// Runs a function on the core. See `Handle::read`.

@@ -15,6 +15,7 @@ mod access;
 mod agents;
 mod effects;
 mod handle;
+mod lists;
 mod message;
 mod metrics;
 mod outbox;

@@ -1,5 +1,6 @@
 //! Answers queries from the current state of the core.
 
+use bellows_core::Core;
 use bellows_core::admission::{AdmittedAction, AdmittedRequest};
 use bellows_core::context::LEADER;
 use bellows_core::ids::{AppId, Generation, NodeId, ReplicaId};
@@ -24,22 +25,12 @@ use super::view::{self, Gauges};
 use crate::auth::ApiCall;
 use crate::status::{not_leading, status_of_refusal};
 
-/// Interval of the invariant check. With 100,000 replicas, a check takes about 0.1 s.
-const CHECK_INTERVAL: Millis = Millis(10_000);
-
 type QueryResult<T> = Result<T, Status>;
 
 impl Driver {
     /// Sends the answer. It is dropped if the client has disconnected.
     pub(super) fn answer(&mut self, query: Query) {
         match query {
-            Query::Apps(grant, reply) => {
-                drop(reply.send(self.require_leader().map(|()| view::apps(&self.core, &grant))))
-            }
-            Query::Replicas { grant, tenant, app, ended, reply } => {
-                drop(reply.send(self.replicas(&grant, &tenant, &app, ended)));
-            }
-            Query::Nodes(reply) => drop(reply.send(self.require_leader().map(|()| view::nodes(self.core.view())))),
             Query::Status(grant, reply) => drop(reply.send(Ok(self.status(&grant)))),
             Query::Settled { request, reply } => drop(reply.send(self.settled(&request))),
             Query::Explain { with_nodes, tenant, subject, reply } => {
@@ -48,57 +39,19 @@ impl Driver {
             Query::ConfirmLeadership(reply) => self.confirm_leadership(reply),
             Query::WriteDelay(reply) => drop(reply.send(Ok(self.writer.delay()))),
             Query::Preview { by, key, request, reply } => drop(reply.send(self.preview(&by, &key, request))),
-            Query::FindReplicas { grant, tenant, subject, reply } => {
-                drop(reply.send(self.find_replicas(&grant, &tenant, &subject)))
-            }
             Query::NodeOf { by, replica, reply } => drop(reply.send(self.node_of(&by, replica))),
             Query::IsTokenValid { hash, reply } => {
                 let valid = token_holds(self.core.model(), &hash, self.clock.now());
-                drop(reply.send(self.require_leader().map(|()| valid)));
+                drop(reply.send(require_leader(&self.core).map(|()| valid)));
             }
             Query::Membership { node, reply } => drop(reply.send(self.membership(node))),
-            Query::Overview(reply) => drop(reply.send(Ok(self.overview()))),
             Query::Read(read) => read(&self.core),
             Query::Gauges(reply) => drop(reply.send(Ok(self.gauges()))),
         }
     }
 
-    /// Fails on a follower, which has no state of nodes and replicas.
-    pub(super) fn require_leader(&self) -> QueryResult<()> {
-        match self.core.view().leads() {
-            true => Ok(()),
-            false => Err(not_leading()),
-        }
-    }
-
-    fn replicas(&self, grant: &Grant, tenant: &str, app: &str, ended: bool) -> QueryResult<wire::ListReplicasResponse> {
-        self.require_leader()?;
-        let app = if app.is_empty() { None } else { Some(self.find_app(tenant, app)?) };
-        let replicas = view::replicas(&self.core, grant, app, ended);
-        Ok(wire::ListReplicasResponse { replicas, incomplete: self.core.view().may_miss_replicas() })
-    }
-
-    /// Also finds a removed app whose replicas are still known.
-    fn find_app(&self, tenant: &str, name: &str) -> QueryResult<AppId> {
-        if let Some(app) = self.core.view().find_app(tenant, name) {
-            return Ok(app.id);
-        }
-        let mut removed = self.core.state().into_iter().flat_map(|cluster_state| cluster_state.apps.iter().rev());
-        let removed = removed.find(|(id, seen)| {
-            seen.tenant == tenant
-                && seen.name == name
-                && seen.run_of.is_none()
-                && !self.core.model().apps.contains_key(id)
-        });
-        removed.map(|(id, _)| *id).ok_or_else(|| {
-            let names = self.core.model().app_names.keys().filter(|(of, _)| of == tenant).map(|(_, name)| name);
-            let (tenant, nearest) = (tenant.to_owned(), nearest(name, names));
-            status_of_refusal(&Refusal::UnknownApp { tenant, name: name.to_owned(), nearest })
-        })
-    }
-
     fn settled(&self, request: &wire::AwaitRequest) -> QueryResult<wire::AwaitProgress> {
-        self.require_leader()?;
+        require_leader(&self.core)?;
         let name = &request.app;
         // The id must not reveal the replicas of another app.
         let own = [AccessTarget::App(&request.tenant, name), AccessTarget::Cluster];
@@ -107,7 +60,7 @@ impl Driver {
         };
         let app = match Some(AppId(request.removed_id)).filter(is_removed) {
             Some(removed) => removed,
-            None => self.find_app(&request.tenant, name)?,
+            None => find_app(&self.core, &request.tenant, name)?,
         };
         let revision = RevisionNumber(request.revision);
         let view = self.core.view();
@@ -155,7 +108,7 @@ impl Driver {
 
     /// Explains the replica with this id, or everything with this name: an app, a node or a removed node.
     fn explain(&self, tenant: &str, subject: &str, with_nodes: bool) -> QueryResult<Vec<wire::Explanation>> {
-        self.require_leader()?;
+        require_leader(&self.core)?;
         let view = self.core.view();
         let wire = |answers: Vec<Answer>| answers.into_iter().map(explanation_to_wire).collect();
         if let Ok(id) = subject.parse::<ReplicaId>() {
@@ -170,12 +123,12 @@ impl Driver {
         let found: Vec<Answer> = app.into_iter().chain(node).flatten().collect();
         match found.is_empty() {
             false => Ok(wire(found)),
-            true => self.find_app(tenant, subject).map(|app| wire(view.explain_app(app))),
+            true => find_app(&self.core, tenant, subject).map(|app| wire(view.explain_app(app))),
         }
     }
 
     fn preview(&mut self, by: &Requester, key: &str, request: Request) -> QueryResult<AdmittedRequest> {
-        self.require_leader()?;
+        require_leader(&self.core)?;
         let admission = self.core.preview(by, key, request).map_err(|refusal| status_of_refusal(&refusal))?;
         if let AdmittedAction::Propose(changes) = &admission.action {
             let changes: Vec<_> = changes.iter().collect();
@@ -184,27 +137,8 @@ impl Driver {
         Ok(admission)
     }
 
-    /// Returns the replica with this id, or all replicas of the apps and nodes with this name.
-    fn find_replicas(&self, grant: &Grant, tenant: &str, subject: &str) -> QueryResult<Vec<(NodeId, wire::Replica)>> {
-        self.require_leader()?;
-        let id = subject.parse::<ReplicaId>().ok();
-        if let Some(id) = id {
-            self.locate(id)?;
-        } else if !subject.is_empty() && (grant.tenant.is_some() || self.core.view().find_node(subject).is_none()) {
-            self.find_app(tenant, subject)?;
-        }
-        let wanted = |row: &wire::Replica| match (id, subject) {
-            (Some(id), _) => row.id == Some(id.into()),
-            (None, "") => row.tenant == tenant,
-            (None, name) => row.node == name || row.app == name && row.tenant == tenant,
-        };
-        let rows = view::replicas(&self.core, grant, None, false).into_iter().filter(wanted);
-        let node = |row: &wire::Replica| self.core.view().find_node(&row.node);
-        Ok(rows.filter_map(|row| Some((node(&row)?, row))).collect())
-    }
-
     fn node_of(&self, by: &ApiCall, replica: ReplicaId) -> QueryResult<NodeId> {
-        let (app, node) = self.locate(replica)?;
+        let (app, node) = locate(&self.core, replica)?;
         let target = self.core.view().target_of(app);
         let checked = by.check(target);
         // The caller's tenant reads the record, so that of a refusal does not name the app.
@@ -214,19 +148,6 @@ impl Driver {
         };
         by.notes.object(target.tenant(), format!("replica {replica}{owner}"));
         checked.map(|()| node)
-    }
-
-    fn locate(&self, replica: ReplicaId) -> QueryResult<(AppId, NodeId)> {
-        self.require_leader()?;
-        self.core.view().locate(replica).ok_or_else(|| {
-            if self.core.view().may_miss_replicas() {
-                return Status::unavailable(format!(
-                    "no node has reported replica {replica} to the new leader yet; retry in a moment"
-                ));
-            }
-            let text = format!("there is no replica {replica}; `bellows replicas --ended` lists all known ones");
-            Status::not_found(text)
-        })
     }
 
     fn membership(&self, node: NodeId) -> QueryResult<String> {
@@ -244,7 +165,7 @@ impl Driver {
     fn status(&self, grant: &Grant) -> wire::StatusResponse {
         let (view, model) = (self.core.view(), self.core.model());
         let nodes = self.core.state().into_iter().flat_map(|state| state.nodes());
-        let apps: Vec<_> = view.readable_apps(grant).iter().filter_map(|app| view.app(app.id)).collect();
+        let apps: Vec<_> = view.readable_apps(grant).into_iter().map(|app| view.ready_and_wanted(app)).collect();
         let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
         let fence = self.core.state().map(|cluster_state| cluster_state.fence);
         wire::StatusResponse {
@@ -255,8 +176,8 @@ impl Driver {
             nodes_up: count(nodes.filter(|(_, node)| node.liveness == Liveness::Up).count()),
             nodes: count(model.nodes.len()),
             apps: count(apps.len()),
-            replicas_ready: apps.iter().map(|app| app.ready).sum(),
-            replicas_wanted: apps.iter().map(|app| app.wanted).sum(),
+            replicas_ready: apps.iter().map(|(ready, _)| ready).sum(),
+            replicas_wanted: apps.iter().map(|(_, wanted)| wanted).sum(),
             replica_range: model.range.map(ClusterRange::replicas).unwrap_or_default(),
             app_range: model.range.map(ClusterRange::apps).unwrap_or_default(),
             observing: model.observing,
@@ -268,45 +189,54 @@ impl Driver {
         }
     }
 
-    fn overview(&self) -> Overview {
-        let all = Grant::new(AccessRole::Viewer, None);
-        Overview {
-            status: self.status(&all),
-            apps: view::apps(&self.core, &all),
-            nodes: view::nodes(self.core.view()),
-            replicas: view::replicas(&self.core, &all, None, false),
-        }
-    }
-
-    fn gauges(&mut self) -> Gauges {
-        let apps = view::apps(&self.core, &Grant::new(AccessRole::Viewer, None));
+    fn gauges(&self) -> Gauges {
         Gauges {
             leading: self.leads_with_quorum(),
             knows_replicas: self.core.view().cluster().is_some_and(|cluster| !cluster.may_miss_replicas()),
-            nodes: view::count_nodes(&self.core),
-            replicas: view::count_replicas(&apps),
-            apps: apps.iter().filter(|app| !app.removing).count(),
+            apps: self.core.model().app_names.len(),
             sessions: self.sessions.len(),
             term: self.member.term(),
             applied: self.member.applied_index(),
             proposals: self.proposals.len(),
-            violations: self.violations(),
         }
     }
+}
 
-    /// Returns the number of violated invariants. The check is repeated only after `CHECK_INTERVAL`, because it visits every replica.
-    fn violations(&mut self) -> usize {
-        let now = self.clock.now();
-        if let Some((_, count)) = self.last_check.filter(|(at, _)| now - *at < CHECK_INTERVAL) {
-            return count;
-        }
-        let violations = check(&self.core);
-        for violation in &violations {
-            tracing::error!(%violation, "an invariant is violated; please report this defect");
-        }
-        self.last_check = Some((now, violations.len()));
-        violations.len()
+/// Fails on a follower, which has no state of nodes and replicas.
+pub(super) fn require_leader(core: &Core) -> QueryResult<()> {
+    match core.view().leads() {
+        true => Ok(()),
+        false => Err(not_leading()),
     }
+}
+
+/// Also finds a removed app whose replicas are still known.
+pub(super) fn find_app(core: &Core, tenant: &str, name: &str) -> QueryResult<AppId> {
+    if let Some(app) = core.view().find_app(tenant, name) {
+        return Ok(app.id);
+    }
+    let mut removed = core.state().into_iter().flat_map(|cluster_state| cluster_state.apps.iter().rev());
+    let removed = removed.find(|(id, seen)| {
+        seen.tenant == tenant && seen.name == name && seen.run_of.is_none() && !core.model().apps.contains_key(id)
+    });
+    removed.map(|(id, _)| *id).ok_or_else(|| {
+        let names = core.model().app_names.keys().filter(|(of, _)| of == tenant).map(|(_, name)| name);
+        let (tenant, nearest) = (tenant.to_owned(), nearest(name, names));
+        status_of_refusal(&Refusal::UnknownApp { tenant, name: name.to_owned(), nearest })
+    })
+}
+
+pub(super) fn locate(core: &Core, replica: ReplicaId) -> QueryResult<(AppId, NodeId)> {
+    require_leader(core)?;
+    core.view().locate(replica).ok_or_else(|| {
+        if core.view().may_miss_replicas() {
+            return Status::unavailable(format!(
+                "no node has reported replica {replica} to the new leader yet; retry in a moment"
+            ));
+        }
+        let text = format!("there is no replica {replica}; `bellows replicas --ended` lists all known ones");
+        Status::not_found(text)
+    })
 }
 
 fn explanation_to_wire(explanation: Answer) -> wire::Explanation {

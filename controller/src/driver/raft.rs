@@ -39,7 +39,7 @@ impl Driver {
     }
 
     pub(super) fn confirm_leadership(&mut self, reply: Reply<()>) {
-        if let Err(status) = self.require_leader() {
+        if let Err(status) = super::queries::require_leader(&self.core) {
             return drop(reply.send(Err(status)));
         }
         self.last_token += 1;

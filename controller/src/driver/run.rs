@@ -80,8 +80,6 @@ pub(super) struct Driver {
     pub(super) inputs: VecDeque<Input>,
     /// Visible state may have changed in this iteration.
     pub(super) changed: bool,
-    /// Time and result of the last check of the core's invariants.
-    pub(super) last_check: Option<(Timestamp, usize)>,
     pub(super) last_session: u64,
     pub(super) quorum: bool,
     pub(super) writer: Writer,
@@ -120,7 +118,6 @@ pub(crate) fn start(
         waiting: BTreeMap::new(),
         inputs: VecDeque::new(),
         changed: false,
-        last_check: None,
         last_session: 0,
         quorum: false,
         writer: parts.writer,

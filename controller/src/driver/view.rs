@@ -1,7 +1,7 @@
 //! Converts the core's view to the messages of the operator API.
 
 use bellows_core::effect::Event;
-use bellows_core::ids::AppId;
+use bellows_core::ids::{AppId, NodeId, ReplicaId};
 use bellows_core::input::Termination;
 use bellows_core::model::TerminatedReplica;
 use bellows_core::model::grant::Grant;
@@ -14,53 +14,33 @@ use bellows_core::view::standby::StandbyRow;
 use bellows_proto::{operator as wire, types};
 use bellows_types::reason::Reason;
 
-/// Values for `/metrics`.
+/// The driver's own values for `/metrics`.
+#[derive(Debug)]
 pub(crate) struct Gauges {
     pub(crate) leading: bool,
-    /// False on a follower, and on a new leader until the nodes have reported. `nodes` and `replicas` are incomplete then.
+    /// False on a follower, and on a new leader until the nodes have reported.
     pub(crate) knows_replicas: bool,
-    pub(crate) nodes: [(&'static str, u64); 3],
-    /// Replicas by state.
-    pub(crate) replicas: [(&'static str, u64); 7],
     pub(crate) apps: usize,
     pub(crate) sessions: usize,
     pub(crate) term: u64,
     pub(crate) applied: u64,
     pub(crate) proposals: usize,
-    pub(crate) violations: usize,
-}
-
-pub(super) fn count_nodes(core: &Core) -> [(&'static str, u64); 3] {
-    let nodes = core.view().nodes();
-    let count = |liveness: Liveness| nodes.iter().filter(|node| node.liveness == liveness).count() as u64;
-    [("up", count(Liveness::Up)), ("unknown", count(Liveness::Unknown)), ("down", count(Liveness::Lost))]
-}
-
-/// Sums the replicas of all apps by state.
-pub(super) fn count_replicas(apps: &[wire::App]) -> [(&'static str, u64); 7] {
-    let sum = |figure: fn(&wire::App) -> u32| apps.iter().map(|app| u64::from(figure(app))).sum();
-    [
-        ("wanted", sum(|app| app.wanted)),
-        ("ready", sum(|app| app.ready)),
-        ("starting", sum(|app| app.starting)),
-        ("stopping", sum(|app| app.stopping)),
-        ("parked", sum(|app| app.parked)),
-        ("standby", sum(|app| app.standby.map_or(0, |standby| standby.ready + standby.preparing))),
-        ("unplaced", sum(|app| app.unplaced)),
-    ]
 }
 
 /// Returns declared apps, and removed ones whose replicas are still stopping.
-pub(super) fn apps(core: &Core, grant: &Grant) -> Vec<wire::App> {
-    let view = core.view();
-    let declared =
-        view.readable_apps(grant).into_iter().filter_map(|app| view.app(app.id)).map(|row| app_to_wire(core, row));
+pub(super) fn app_ids(core: &Core, grant: &Grant) -> Vec<AppId> {
     let seen = core.state().into_iter().flat_map(|cluster_state| &cluster_state.apps);
     let removing = seen
         .filter(|(id, seen)| !core.model().apps.contains_key(id) && seen.counts.alive() > 0 && seen.run_of.is_none());
-    declared
-        .chain(removing.filter(|(id, _)| view.may_read(grant, **id)).map(|(id, seen)| removing_to_wire(*id, seen)))
-        .collect()
+    let removing = removing.map(|(id, _)| *id).filter(|id| core.view().may_read(grant, *id));
+    core.view().readable_ids(grant).into_iter().chain(removing).collect()
+}
+
+pub(super) fn app(core: &Core, id: AppId) -> Option<wire::App> {
+    match core.view().app(id) {
+        Some(row) => Some(app_to_wire(core, row)),
+        None => seen(core, id).map(|seen| removing_to_wire(id, seen)),
+    }
 }
 
 fn app_to_wire(core: &Core, row: AppRow) -> wire::App {
@@ -138,26 +118,13 @@ fn seen(core: &Core, app: AppId) -> Option<&AppStatus> {
     core.state()?.apps.get(&app)
 }
 
-/// Returns the replicas of one app or of all. `ended` includes ended replicas that are still remembered.
-pub(super) fn replicas(core: &Core, grant: &Grant, app: Option<AppId>, ended: bool) -> Vec<wire::Replica> {
-    let view = core.view();
-    let statuses = core.state().into_iter().flat_map(|cluster_state| &cluster_state.apps);
-    let apps = statuses.filter(|(id, _)| view.may_read(grant, **id));
-    let running = match app.is_none() && grant.tenant.is_some() {
-        true => {
-            apps.clone().flat_map(|(_, status)| status.replicas.keys()).filter_map(|id| view.replica(*id)).collect()
-        }
-        false => view.replicas(app, None),
-    };
-    let mut rows: Vec<_> = running.into_iter().map(replica_to_wire).collect();
-    if ended {
-        let ids: Option<Vec<AppId>> = app.map(|app| view.with_runs_of_job(app).collect());
-        let selected = apps.filter(|(id, _)| ids.as_ref().is_none_or(|ids| ids.contains(id)));
-        rows.extend(
-            selected.flat_map(|(id, seen)| seen.terminated.iter().map(|gone| ended_replica_to_wire(core, *id, gone))),
-        );
-    }
-    rows
+pub(super) fn replica(core: &Core, id: ReplicaId) -> Option<wire::Replica> {
+    core.view().replica(id).map(replica_to_wire)
+}
+
+pub(super) fn ended_replica(core: &Core, app: AppId, id: ReplicaId) -> Option<wire::Replica> {
+    let gone = seen(core, app)?.terminated.iter().find(|gone| gone.id == id)?;
+    Some(ended_replica_to_wire(core, app, gone))
 }
 
 fn tenant_of(core: &Core, app: AppId) -> String {
@@ -209,8 +176,8 @@ fn ended_replica_to_wire(core: &Core, app: AppId, gone: &TerminatedReplica) -> w
     }
 }
 
-pub(super) fn nodes(view: View<'_>) -> Vec<wire::Node> {
-    view.nodes().into_iter().map(|row| node_to_wire(view, row)).collect()
+pub(super) fn node(core: &Core, id: NodeId) -> Option<wire::Node> {
+    core.view().node(id).map(|row| node_to_wire(core.view(), row))
 }
 
 fn node_to_wire(view: View<'_>, row: NodeRow) -> wire::Node {

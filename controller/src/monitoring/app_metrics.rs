@@ -6,7 +6,7 @@ use bellows_core::view::rows::AppRow;
 use bellows_core::view::standby::StandbyRow;
 use bellows_core::view::trouble::TroubleKind;
 use bellows_core::view::usage::AppUsage;
-use bellows_types::{Bytes, CpuMilli, Timestamp};
+use bellows_types::{AppId, Bytes, CpuMilli, Timestamp};
 use prometheus::proto::{Bucket, Histogram, Metric, MetricType};
 
 use super::families::{Families, Labels};
@@ -30,16 +30,15 @@ pub(super) struct ObservedApp {
 }
 
 impl ObservedApp {
-    pub(super) fn read_all(core: &Core) -> Vec<Self> {
+    pub(super) fn read(core: &Core, id: AppId) -> Option<Self> {
         let view = core.view();
-        let observe = |row: AppRow| Self {
-            troubles: view.troubles(row.id).into_iter().map(|(kind, _)| kind).collect(),
-            held: core.state().and_then(|state| state.apps.get(&row.id)).map_or(0, |status| status.requests.held),
-            succeeded_at: core.model().apps.get(&row.id).and_then(last_success),
-            usage: view.usage(row.id).unwrap_or_default(),
-            row,
-        };
-        view.apps().into_iter().map(observe).collect()
+        Some(Self {
+            row: view.app(id)?,
+            troubles: view.troubles(id).into_iter().map(|(kind, _)| kind).collect(),
+            held: core.state().and_then(|state| state.apps.get(&id)).map_or(0, |status| status.requests.held),
+            succeeded_at: core.model().apps.get(&id).and_then(last_success),
+            usage: view.usage(id).unwrap_or_default(),
+        })
     }
 }
 

@@ -37,6 +37,8 @@ struct MonitoringState {
     metrics: Arc<MetricsSource>,
     /// Of the dashboard's certificate.
     certificate_end: CertificateEnd,
+    /// When the invariants were last checked.
+    checked_at: Arc<tokio::sync::Mutex<Option<std::time::Instant>>>,
 }
 
 pub(crate) fn router(services: Services, metrics: MetricsSource, certificate_end: CertificateEnd) -> Router {
@@ -48,7 +50,12 @@ pub(crate) fn router(services: Services, metrics: MetricsSource, certificate_end
         .route(replica_metrics_path, get(replica_metrics::metrics))
         .route_layer(middleware::from_fn_with_state(services.clone(), require_token))
         .route(health_path, get(health))
-        .with_state(MonitoringState { services, metrics: Arc::new(metrics), certificate_end })
+        .with_state(MonitoringState {
+            services,
+            metrics: Arc::new(metrics),
+            certificate_end,
+            checked_at: Arc::default(),
+        })
 }
 
 async fn require_token(State(services): State<Services>, request: Request, next: Next) -> Response {

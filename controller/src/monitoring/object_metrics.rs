@@ -9,12 +9,15 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use bellows_core::Core;
+use bellows_core::model::grant::{AccessRole, Grant};
 use bellows_core::model::split_key;
 use bellows_core::state::node::Liveness;
 use bellows_core::view::certificates::CertificateRow;
 use bellows_core::view::mounts::VolumeRow;
 use bellows_core::view::pools::PoolRow;
 use bellows_core::view::rows::NodeRow;
+use bellows_dashboard::read_rows;
+use bellows_proto::operator::App;
 use bellows_types::Resources;
 use bellows_types::app::CertificateSource;
 use prometheus::proto::MetricFamily;
@@ -24,7 +27,7 @@ use tonic::Status;
 use super::MonitoringState;
 use super::app_metrics::ObservedApp;
 use super::families::{Families, Labels};
-use crate::driver::Gauges;
+use crate::driver::{Gauges, Handle};
 use crate::services::Services;
 use crate::telemetry::ServerState;
 
@@ -36,6 +39,8 @@ const MAX_CERTIFICATES: usize = 2_000;
 /// What only a leader knows.
 struct LeaderObjects {
     apps: Vec<ObservedApp>,
+    /// By state.
+    replicas: [(&'static str, u64); 7],
     nodes: Vec<NodeRow>,
     volumes: Vec<VolumeRow>,
     certificates: Vec<CertificateRow>,
@@ -43,23 +48,46 @@ struct LeaderObjects {
 }
 
 impl LeaderObjects {
-    fn read(core: &Core) -> Option<Self> {
-        let view = core.view();
-        view.leads().then(|| Self {
-            apps: ObservedApp::read_all(core),
-            nodes: view.nodes(),
-            volumes: view.volumes(),
-            certificates: view.certificates(),
-            pools: view.pools(),
-        })
+    /// Returns `None` on a follower.
+    async fn read(driver: &Handle) -> Result<Option<Self>, Status> {
+        let all = || Grant::new(AccessRole::Viewer, None);
+        let apps = read_rows(driver, move |core| Ok(core.view().readable_ids(&all())), ObservedApp::read).await?;
+        let replicas = count_replicas(&driver.apps(all()).await?);
+        let nodes = read_rows(driver, |core| Ok(core.view().node_ids()), |core, id| core.view().node(id)).await?;
+        let with_the_rest = move |core: &Core| {
+            let view = core.view();
+            view.leads().then(|| Self {
+                apps,
+                replicas,
+                nodes,
+                volumes: view.volumes(),
+                certificates: view.certificates(),
+                pools: view.pools(),
+            })
+        };
+        driver.read(with_the_rest).await
     }
+}
+
+/// Sums the replicas of all apps by state.
+fn count_replicas(apps: &[App]) -> [(&'static str, u64); 7] {
+    let sum = |figure: fn(&App) -> u32| apps.iter().map(|app| u64::from(figure(app))).sum();
+    [
+        ("wanted", sum(|app| app.wanted)),
+        ("ready", sum(|app| app.ready)),
+        ("starting", sum(|app| app.starting)),
+        ("stopping", sum(|app| app.stopping)),
+        ("parked", sum(|app| app.parked)),
+        ("standby", sum(|app| app.standby.map_or(0, |standby| standby.ready + standby.preparing))),
+        ("unplaced", sum(|app| app.unplaced)),
+    ]
 }
 
 pub(super) async fn gather(state: &MonitoringState, gauges: &Gauges) -> Result<Vec<MetricFamily>, Status> {
     let (services, mut families) = (&state.services, Families::default());
     // A leader without a quorum may be cut off from the nodes too, and would report them as lost.
     if gauges.leading
-        && let Some(objects) = services.driver.read(LeaderObjects::read).await?
+        && let Some(objects) = LeaderObjects::read(&services.driver).await?
     {
         families.add_of_leader(services, objects, gauges).await;
     }
@@ -76,17 +104,18 @@ pub(super) async fn gather(state: &MonitoringState, gauges: &Gauges) -> Result<V
 
 impl Families {
     async fn add_of_leader(&mut self, services: &Services, objects: LeaderObjects, gauges: &Gauges) {
-        let LeaderObjects { apps, nodes, mut volumes, mut certificates, pools } = objects;
+        let LeaderObjects { apps, replicas, nodes, mut volumes, mut certificates, pools } = objects;
         self.add_apps(apps, &services.telemetry, gauges.knows_replicas).await;
         certificates.sort_by_key(|certificate| certificate.not_after.map_or(u64::MAX, |end| end.0));
         certificates.iter().take(MAX_CERTIFICATES).for_each(|certificate| self.add_route_certificate(certificate));
         if !gauges.knows_replicas {
             return;
         }
-        for (liveness, nodes) in gauges.nodes {
-            self.add(("nodes", "Nodes by liveness."), &[("liveness", liveness)], nodes as f64);
+        for (name, liveness) in [("up", Liveness::Up), ("unknown", Liveness::Unknown), ("down", Liveness::Lost)] {
+            let count = nodes.iter().filter(|node| node.liveness == liveness).count();
+            self.add(("nodes", "Nodes by liveness."), &[("liveness", name)], count as f64);
         }
-        for (state, replicas) in gauges.replicas {
+        for (state, replicas) in replicas {
             let help = "Replicas of all apps: wanted, ready, starting, stopping, parked, unplaced.";
             self.add(("copies", help), &[("state", state)], replicas as f64);
         }
@@ -197,15 +226,11 @@ impl Families {
 /// `/targets`: the agents that serve metrics, for `http_sd_configs`. Only the leader knows them.
 pub(super) async fn targets(State(state): State<MonitoringState>) -> Result<impl IntoResponse, StatusCode> {
     let telemetry = state.services.telemetry.clone();
-    let read = move |core: &Core| {
-        let target = |(node, server): (&_, &ServerState)| {
-            let address: SocketAddr = server.reported.metrics_address.parse().ok()?;
-            Some(json!({ "targets": [address.to_string()], "labels": { "node": core.model().nodes.get(node)?.name } }))
-        };
-        telemetry.lock().servers.iter().filter_map(target).collect::<Value>().to_string()
+    let target = move |core: &Core, node| {
+        let address: SocketAddr = telemetry.lock().servers.get(&node)?.reported.metrics_address.parse().ok()?;
+        Some(json!({ "targets": [address.to_string()], "labels": { "node": core.model().nodes.get(&node)?.name } }))
     };
-    Ok((
-        [(header::CONTENT_TYPE, "application/json")],
-        state.services.driver.read(read).await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?,
-    ))
+    let targets = read_rows(&state.services.driver, |core| Ok(core.view().node_ids()), target).await;
+    let targets = Value::from(targets.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?);
+    Ok(([(header::CONTENT_TYPE, "application/json")], targets.to_string()))
 }

@@ -36,13 +36,9 @@ type RouteError = (StatusCode, String);
 pub(super) async fn targets(State(state): State<MonitoringState>, headers: HeaderMap) -> Result<Response, RouteError> {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let host = host.ok_or((StatusCode::BAD_REQUEST, "the request has no header Host\n".to_owned()))?;
-    let read = |core: &Core| -> Vec<_> {
-        core.view()
-            .scrape_targets()
-            .into_iter()
-            .map(|target| (core.model().node_name(target.node).into_owned(), target))
-            .collect()
-    };
+    let target = |core: &Core, id| core.view().scrape_target(id).map(|one| (core.view().node_name(one.node), one));
+    let targets =
+        bellows_dashboard::read_rows(&state.services.driver, |core| Ok(core.view().scraped_replicas()), target);
     let group = |(node, ScrapeTarget { replica, tenant, app, .. }): (String, ScrapeTarget)| {
         let id = replica.to_string();
         // With an `instance` of its own, a replica's series go on when another controller leads.
@@ -51,7 +47,7 @@ pub(super) async fn targets(State(state): State<MonitoringState>, headers: Heade
         });
         json!({ "targets": [host], "labels": labels })
     };
-    let groups: Value = state.services.driver.read(read).await.map_err(unavailable)?.into_iter().map(group).collect();
+    let groups: Value = targets.await.map_err(unavailable)?.into_iter().map(group).collect();
     Ok(([(header::CONTENT_TYPE, "application/json")], groups.to_string()).into_response())
 }
 

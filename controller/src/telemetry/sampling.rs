@@ -6,8 +6,9 @@ use std::time::Instant;
 use bellows_core::Core;
 use bellows_core::view::demand::DemandRow;
 use bellows_core::view::usage::AppUsage;
-use bellows_dashboard::{AppSample, CLUSTER, SampleResolution, SignalSample, UsageSample};
+use bellows_dashboard::{AppSample, CLUSTER, SampleResolution, SignalSample, UsageSample, read_rows};
 use bellows_types::{AppId, Bytes, CpuMilli, NodeId};
+use tonic::Status;
 
 use crate::history::usage::{SignalKey, encode_signals, encode_usage, merge_signals, merge_usage};
 use crate::history::{History, Series};
@@ -48,12 +49,12 @@ pub(crate) async fn record_samples(services: Services) {
         let mut interval = DemandInterval::default();
         for _ in 0..READINGS_PER_SAMPLE {
             tokio::time::sleep(SampleResolution::Fine.interval() / READINGS_PER_SAMPLE).await;
-            // It fails only while the controller stops.
-            if let Ok(rows) = services.driver.read(read_demand).await {
+            // It fails only while the controller stops or the leader changes.
+            if let Ok(rows) = read_apps(&services, |core, app| core.view().demand(app)).await {
                 interval.add(rows);
             }
         }
-        let Ok((usage, nodes)) = services.driver.read(read_usage).await else { continue };
+        let Ok((usage, nodes)) = read_usage(&services).await else { continue };
         interval.apps.retain(|app, _| usage.contains_key(app));
         let mut telemetry = services.telemetry.lock();
         telemetry.apps.retain(|app, _| usage.contains_key(app));
@@ -141,14 +142,20 @@ pub(crate) fn earlier_responses(
     coarse.into_iter().filter(|(at, _)| *at < fine_since).chain(fine).map(|(_, responses)| responses).collect()
 }
 
-/// Visits no replicas, except those of apps with a memory policy.
-fn read_demand(core: &Core) -> Vec<(AppId, DemandRow)> {
-    core.model().declared_apps().filter_map(|app| Some((app.id, core.view().demand(app.id)?))).collect()
+async fn read_apps<T: Send + 'static>(
+    services: &Services,
+    read: fn(&Core, AppId) -> Option<T>,
+) -> Result<Vec<(AppId, T)>, Status> {
+    let declared = |core: &Core| Ok(core.model().declared_apps().map(|app| app.id).collect());
+    read_rows(&services.driver, declared, move |core, app| Some((app, read(core, app)?))).await
 }
 
-fn read_usage(core: &Core) -> (BTreeMap<AppId, AppUsage>, BTreeSet<NodeId>) {
-    let apps = core.model().declared_apps().filter_map(|app| Some((app.id, core.view().usage(app.id)?)));
-    (apps.collect(), core.model().nodes.keys().copied().filter(|_| core.view().leads()).collect())
+/// Also returns the nodes. A follower has neither.
+async fn read_usage(services: &Services) -> Result<(BTreeMap<AppId, AppUsage>, BTreeSet<NodeId>), Status> {
+    let usage = read_apps(services, |core, app| core.view().usage(app)).await?;
+    let nodes =
+        services.driver.read(|core| if core.view().leads() { core.view().node_ids() } else { Vec::new() }).await?;
+    Ok((usage.into_iter().collect(), nodes.into_iter().collect()))
 }
 
 /// The readings since the previous sample.

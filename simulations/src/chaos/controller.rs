@@ -174,7 +174,8 @@ impl Simulation {
         // Every `Limits::tick` = 100 ms.
         if controller.leading_term.is_some() && controller.ticks.is_multiple_of(2) {
             if controller.behind.contains(&self.now) {
-                inputs.push_back(Input::Backlog { since: Timestamp(controller.behind.start + controller.clock_offset) });
+                inputs
+                    .push_back(Input::Backlog { since: Timestamp(controller.behind.start + controller.clock_offset) });
             }
             inputs.push_back(Input::Tick);
         }

@@ -183,7 +183,8 @@ impl Simulation {
         let behind = self.controllers[controller].behind.clone();
         let is_known = (behind.start + 1_200..behind.end).contains(&self.now);
         if is_known && event.kind == bellows_core::effect::EventKind::NodeLost {
-            self.invariants.violate(69, format!("{}, while the leader is behind since {}", event.reason.text, behind.start));
+            self.invariants
+                .violate(69, format!("{}, while the leader is behind since {}", event.reason.text, behind.start));
         }
     }
 

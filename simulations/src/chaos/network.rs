@@ -246,7 +246,8 @@ impl Simulation {
             return;
         }
         // TCP loses no single message. Here the digest of the next heartbeat must show what the leader has missed.
-        let is_heartbeat = matches!(&message, ToController::Report(one) if one.usage.is_some() && one.rejected.is_empty());
+        let is_heartbeat =
+            matches!(&message, ToController::Report(one) if one.usage.is_some() && one.rejected.is_empty());
         if is_heartbeat && self.now < self.network.losses_until && self.network.draw_fault(0, 200, true) {
             return self.counts.count("heartbeats lost");
         }

@@ -313,7 +313,9 @@ impl Simulation {
             ToAgent::Acknowledged { session, ended } => {
                 self.agent(index, [agent::Input::Acknowledged { session, ended }])
             }
-            ToAgent::RequestInventory => self.streams[stream].packer.iter_mut().for_each(ReportPacker::request_inventory),
+            ToAgent::RequestInventory => {
+                self.streams[stream].packer.iter_mut().for_each(ReportPacker::request_inventory)
+            }
             ToAgent::Probe { newcomer } => self.send_up(stream, ToController::Alive { newcomer }),
         }
     }

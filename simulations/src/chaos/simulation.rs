@@ -283,7 +283,8 @@ impl Simulation {
             _ => return None,
         };
         let known = &self.controllers[controller];
-        let is_from_agent = matches!(event, SimulationEvent::ToController { .. } | SimulationEvent::StreamClosed { .. });
+        let is_from_agent =
+            matches!(event, SimulationEvent::ToController { .. } | SimulationEvent::StreamClosed { .. });
         let until = if is_from_agent { known.paused_until.max(known.behind.end) } else { known.paused_until };
         Some(until).filter(|until| *until > self.now)
     }

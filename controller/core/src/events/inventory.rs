@@ -11,7 +11,8 @@ use crate::events::{
 };
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, SessionId};
 use crate::input::{
-    Activity, AgentReport, ExitStatus, InventoryDigest, InventorySummary, NodeFacts, NodeUsage, RejectedOrder, RejectionCause, ReplicaReport,
+    Activity, AgentReport, ExitStatus, InventoryDigest, InventorySummary, NodeFacts, NodeUsage, RejectedOrder,
+    RejectionCause, ReplicaReport,
 };
 use crate::plan::{allowances, bookings, failures};
 use crate::state::replica::{ReplicaSlot, RetirementStage};
@@ -122,7 +123,8 @@ pub fn report(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, rep
     take_reports(ctx, node, session, report.replicas);
 
     // The summary includes the changes that were just taken in.
-    let is_summarised = report.summary.is_some_and(|summary| take_summary(ctx, node, session, report.acknowledged, &summary));
+    let is_summarised =
+        report.summary.is_some_and(|summary| take_summary(ctx, node, session, report.acknowledged, &summary));
     allowances::confirmed(ctx, node, report.allowances_version);
     if is_complete || is_summarised {
         assignments::forget_unused(ctx, node);

@@ -1,6 +1,6 @@
 //! Invariants of apps.
 
-use super::{Checker, Groups};
+use super::Checker;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::input::Lifecycle;
 use crate::model::rollout::RolloutPhase;
@@ -30,21 +30,21 @@ impl<'a> Checker<'a> {
         self.view.bounds(self.view.model.apps.get(&app)?)
     }
 
-    pub(super) fn check_apps(&mut self) {
+    /// The checks of each replica and node find a replica or an allowance that is missing from the app's lists.
+    pub(super) fn check_app(&mut self, id: AppId) {
         let state = self.view.state;
-        let by_app = Groups::new(state.replicas.iter(), |replica| replica.app);
-        let on_nodes = state.nodes().flat_map(|(_, node)| node.allowances.values());
-        let allowances = Groups::new(on_nodes, |one| one.allowance.app);
-        for (id, status) in &state.apps {
-            let replicas = by_app.get(*id);
-            self.check_lists(*id, status, replicas);
-            self.check_counts(*id, status, replicas);
-            self.check_requests(*id, status, replicas);
-            self.check_routes(*id, status, replicas);
-            self.check_allowances(*id, status, replicas, allowances.get(*id));
-            self.check_wanted(*id, status, replicas);
-            self.check_trial(*id, status, replicas);
-        }
+        let Some(status) = state.apps.get(&id) else { return };
+        let listed = status.replicas.keys().filter_map(|replica| state.replicas.get(*replica));
+        let replicas: Vec<&Replica> = listed.filter(|replica| replica.app == id).collect();
+        let granted = status.allowances.iter().filter_map(|(replica, node)| state.node(*node)?.allowances.get(replica));
+        let allowances: Vec<&GrantedAllowance> = granted.filter(|granted| granted.allowance.app == id).collect();
+        self.check_lists(id, status, &replicas);
+        self.check_counts(id, status, &replicas);
+        self.check_requests(id, status, &replicas);
+        self.check_routes(id, status, &replicas);
+        self.check_allowances(id, status, &replicas, &allowances);
+        self.check_wanted(id, status, &replicas);
+        self.check_trial(id, status, &replicas);
     }
 
     fn check_lists(&mut self, id: AppId, status: &AppStatus, replicas: &[&Replica]) {

@@ -1,7 +1,7 @@
 //! What must hold after every step, computed naively: nothing here calls the rules of the planner.
 //!
-//! Used by tests, by the simulator and as a metric of the live controller. The leader sends no Raft heartbeat meanwhile,
-//! so the cost must stay O(n log n) in the sum of nodes, apps and replicas.
+//! Used by tests, by the simulator and as a metric of the live controller, which checks one part at a time between its
+//! decisions. So no part may visit the replicas of other nodes or apps.
 
 mod apps;
 mod model;
@@ -12,6 +12,7 @@ mod replicas;
 use std::fmt;
 
 use crate::context::ClusterView;
+use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::step::Core;
 
 pub const INVARIANTS: [(u32, &str); 23] = [
@@ -77,34 +78,52 @@ pub fn check(core: &Core) -> Vec<Violation> {
 
 /// Returns all violations in a leader's declared and observed state.
 pub fn check_leader(view: ClusterView<'_>) -> Vec<Violation> {
-    let mut checker = Checker { view, violations: model::check(view.model) };
-    checker.check_nodes();
-    checker.check_apps();
-    checker.check_replicas();
-    checker.check_quotas();
+    let mut checker = Checker { view, violations: Vec::new() };
+    parts_of(&view).for_each(|part| checker.check(part));
     checker.violations
 }
 
-/// Items sorted by a key. Those with the same key keep their order.
-struct Groups<K, T> {
-    keys: Vec<K>,
-    items: Vec<T>,
+/// What can be checked on its own.
+#[derive(Clone, Copy, Debug)]
+pub enum CheckedPart {
+    Declared,
+    Node(NodeId),
+    App(AppId),
+    Replica(ReplicaId),
+    Quotas,
 }
 
-impl<K: Copy + Ord, T> Groups<K, T> {
-    fn new(items: impl Iterator<Item = T>, key: impl Fn(&T) -> K) -> Self {
-        let mut keyed: Vec<(K, T)> = items.map(|item| (key(&item), item)).collect();
-        keyed.sort_by_key(|(key, _)| *key);
-        let (keys, items) = keyed.into_iter().unzip();
-        Self { keys, items }
-    }
+/// Returns the parts that [`check`] checks.
+pub fn parts(core: &Core) -> Vec<CheckedPart> {
+    core.view().cluster().map_or_else(|| vec![CheckedPart::Declared], |view| parts_of(&view).collect())
+}
 
-    fn get(&self, key: K) -> &[T] {
-        &self.items[self.keys.partition_point(|one| *one < key)..self.keys.partition_point(|one| *one <= key)]
-    }
+/// Returns the violations in one part. A part that is gone has none.
+pub fn check_part(core: &Core, part: CheckedPart) -> Vec<Violation> {
+    let Some(view) = core.view().cluster() else { return model::check(core.model()) };
+    let mut checker = Checker { view, violations: Vec::new() };
+    checker.check(part);
+    checker.violations
+}
+
+fn parts_of<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = CheckedPart> + use<'a> {
+    let nodes = view.state.nodes().map(|(id, _)| CheckedPart::Node(id));
+    let apps = view.state.apps.keys().copied().map(CheckedPart::App);
+    let replicas = view.state.replicas.ids().map(CheckedPart::Replica);
+    [CheckedPart::Declared].into_iter().chain(nodes).chain(apps).chain(replicas).chain([CheckedPart::Quotas])
 }
 
 impl Checker<'_> {
+    fn check(&mut self, part: CheckedPart) {
+        match part {
+            CheckedPart::Declared => self.violations.extend(model::check(self.view.model)),
+            CheckedPart::Node(id) => self.check_node(id),
+            CheckedPart::App(id) => self.check_app(id),
+            CheckedPart::Replica(id) => self.check_replica(id),
+            CheckedPart::Quotas => self.check_quotas(),
+        }
+    }
+
     fn require(&mut self, holds: bool, number: u32, text: impl FnOnce() -> String) {
         if !holds {
             self.violations.push(Violation { number, text: text() });

@@ -1,25 +1,29 @@
 //! Invariants of nodes.
 
-use super::{Checker, Groups};
+use super::Checker;
 use crate::ids::NodeId;
 use crate::input::Lifecycle;
-use crate::state::allowance::ALLOWANCE;
+use crate::state::allowance::{ALLOWANCE, Allowance};
 use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::{PlacementRecord, Replica};
 use bellows_types::units::{CpuMilli, Resources};
 
 impl Checker<'_> {
-    pub(super) fn check_nodes(&mut self) {
+    /// The check of each replica finds one that is missing from the node's list.
+    pub(super) fn check_node(&mut self, id: NodeId) {
         let state = self.view.state;
-        let by_node = Groups::new(state.replicas.iter(), |replica| replica.node);
-        for (id, status) in state.nodes() {
-            let replicas = by_node.get(id);
-            self.check_sums(id, status, replicas);
-            self.check_capacity(id, status, replicas);
-            let actual = replicas.iter().map(|replica| &replica.id);
-            self.require_same(status.replicas.keys(), actual, 4, format_args!("{id} lists"));
-            let live = status.live_session().is_some();
-            self.require(status.liveness != Liveness::Up || live, 9, || format!("{id} is up without a live session"));
+        let Some(status) = state.node(id) else { return };
+        let listed = status.replicas.keys().filter_map(|replica| state.replicas.get(*replica));
+        let replicas: Vec<&Replica> = listed.filter(|replica| replica.node == id).collect();
+        self.check_sums(id, status, &replicas);
+        self.check_capacity(id, status, &replicas);
+        let actual = replicas.iter().map(|replica| &replica.id);
+        self.require_same(status.replicas.keys(), actual, 4, format_args!("{id} lists"));
+        let live = status.live_session().is_some();
+        self.require(status.liveness != Liveness::Up || live, 9, || format!("{id} is up without a live session"));
+        for Allowance { app, id: replica, .. } in status.allowances.values().map(|granted| granted.allowance) {
+            let is_listed = state.apps.get(&app).is_none_or(|app| app.allowances.get(&replica) == Some(&id));
+            self.require(is_listed, 18, || format!("{app} does not list the allowance {replica} of {id}"));
         }
     }
 

@@ -1,27 +1,29 @@
 //! Invariants of single replicas.
 
 use super::Checker;
-use crate::ids::NodeId;
+use crate::ids::{NodeId, ReplicaId};
 use crate::input::Lifecycle;
 use crate::state::replica::{OwnershipStatus, PlacementRecord, Reachability, Replica, RetirementStage};
 use bellows_types::app::{Constraint, ConstraintOperator, WhenFull};
 
 impl Checker<'_> {
-    pub(super) fn check_replicas(&mut self) {
+    pub(super) fn check_replica(&mut self, id: ReplicaId) {
         let state = self.view.state;
-        for replica in state.replicas.iter() {
-            let (id, fence, last) = (replica.id, state.fence, state.last_replica);
-            let counted = id.fence != fence || id.counter <= last;
-            self.require(counted && id.fence <= fence, 5, || format!("{id} under fence {fence}, counter {last}"));
-            let orphan = replica.ownership == OwnershipStatus::Orphan;
-            let retiring = replica.retirement.is_some();
-            self.require(!(orphan && retiring), 6, || format!("{id} is an orphan and retires"));
-            let lost = matches!(replica.reachability, Reachability::Lost | Reachability::PresumedRunning(_));
-            self.require(!(lost && retiring), 8, || format!("{id} is lost and retires"));
-            self.check_stop(replica);
-            self.check_start_order(replica);
-            self.check_placement(replica);
-        }
+        let Some(replica) = state.replicas.get(id) else { return };
+        let is_on_node = state.node(replica.node).is_none_or(|node| node.replicas.get(&id).is_some());
+        let is_in_app = state.apps.get(&replica.app).is_none_or(|app| app.replicas.get(&id).is_some());
+        self.require(is_on_node && is_in_app, 4, || format!("{} or {} does not list {id}", replica.node, replica.app));
+        let (fence, last) = (state.fence, state.last_replica);
+        let counted = id.fence != fence || id.counter <= last;
+        self.require(counted && id.fence <= fence, 5, || format!("{id} under fence {fence}, counter {last}"));
+        let orphan = replica.ownership == OwnershipStatus::Orphan;
+        let retiring = replica.retirement.is_some();
+        self.require(!(orphan && retiring), 6, || format!("{id} is an orphan and retires"));
+        let lost = matches!(replica.reachability, Reachability::Lost | Reachability::PresumedRunning(_));
+        self.require(!(lost && retiring), 8, || format!("{id} is lost and retires"));
+        self.check_stop(replica);
+        self.check_start_order(replica);
+        self.check_placement(replica);
     }
 
     fn check_stop(&mut self, replica: &Replica) {

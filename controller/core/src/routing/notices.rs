@@ -34,8 +34,8 @@ pub fn send_notices(ctx: &mut LeaderContext<'_>) {
         let session = ctx.state.node_mut(node).and_then(|status| status.session.as_mut());
         let Some(session) = session.filter(|session| session.live) else { continue };
         let is_known = |sent: &NodeNotice| {
- sent.draining == draining && (!is_ring_complete || sent.peers.iter().eq(peers_of(node, &ring)))
-};
+            sent.draining == draining && (!is_ring_complete || sent.peers.iter().eq(peers_of(node, &ring)))
+        };
         if !session.notice.as_deref().is_some_and(is_known) {
             let notice = NodeNotice { draining, peers: peers_of(node, &ring).cloned().collect() };
             session.notice = Some(Box::new(notice.clone()));

@@ -37,6 +37,11 @@ impl ReplicaStore {
         self.by_id.values().map(|slot| self.at(*slot))
     }
 
+    /// Iterates in ascending order, without reading the replicas.
+    pub fn ids(&self) -> impl Iterator<Item = ReplicaId> {
+        self.by_id.keys().copied()
+    }
+
     pub fn len(&self) -> usize {
         self.by_id.len()
     }

@@ -26,6 +26,10 @@ impl<'a> View<'a> {
         apps
     }
 
+    pub fn readable_ids(&self, grant: &Grant) -> Vec<AppId> {
+        self.readable_apps(grant).into_iter().map(|app| app.id).collect()
+    }
+
     /// Returns the smallest quota within which the tenant is now.
     pub fn quota_use(&self, tenant: &str) -> QuotaLimits {
         let model = self.model();

@@ -8,6 +8,7 @@ use super::View;
 use super::standby::StandbyRow;
 use crate::ids::{AppId, Generation, NodeId, ReplicaId, RevisionNumber};
 use crate::input::{Activity, ExitStatus, Lifecycle};
+use crate::model::App;
 use crate::model::apply::state_name;
 use crate::placement::reason::placement_reason;
 use crate::state::app::Unplaced;
@@ -142,12 +143,18 @@ impl<'a> View<'a> {
         self.model().declared_apps().filter_map(|app| self.app(app.id)).collect()
     }
 
+    /// Returns `ready` and `wanted` of the app's row, which takes far longer to build.
+    pub fn ready_and_wanted(&self, declared: &App) -> (u32, u32) {
+        let ready = self.app_status(declared.id).map_or(0, |status| status.counts.ready());
+        (ready, self.cluster().map_or(declared.wanted, |cluster| cluster.wanted(declared.id)))
+    }
+
     pub fn app(&self, id: AppId) -> Option<AppRow> {
         let declared = self.model().apps.get(&id)?;
         let spec = &declared.current.spec;
         let status = self.app_status(id);
         let counts = status.map(|status| status.counts).unwrap_or_default();
-        let ready = counts.ready();
+        let (ready, wanted) = self.ready_and_wanted(declared);
         let now = self.now();
         let backing_off =
             status.map_or(0, |status| status.backoff.delay.retry_at.iter().filter(|at| **at > now).count());
@@ -160,7 +167,7 @@ impl<'a> View<'a> {
             revision: declared.current.number,
             last_good: declared.last_good.as_ref().map(|good| good.number),
             image: spec.image.clone(),
-            wanted: self.cluster().map_or(declared.wanted, |cluster| cluster.wanted(id)),
+            wanted,
             bounds: self.bounds(declared).map(|bounds| (bounds.min, bounds.max)),
             bounds_source: self.bounds_source(id),
             metric: self.metric_trouble(id),
@@ -196,6 +203,11 @@ impl<'a> View<'a> {
 
     /// Returns all replicas, or those of one app or node.
     pub fn replicas(&self, app: Option<AppId>, node: Option<NodeId>) -> Vec<ReplicaRow> {
+        self.replica_ids(app, node).into_iter().filter_map(|id| self.replica(id)).collect()
+    }
+
+    /// Returns the ids of the rows of [`Self::replicas`].
+    pub fn replica_ids(&self, app: Option<AppId>, node: Option<NodeId>) -> Vec<ReplicaId> {
         let Some(state) = self.state() else {
             return Vec::new();
         };
@@ -205,9 +217,7 @@ impl<'a> View<'a> {
                 statuses.flat_map(|status| status.replicas.values().copied()).collect()
             }
             (None, Some(node)) => state.replicas_on(node),
-            (None, None) => {
-                return state.replicas.iter().map(|replica| self.replica_row(replica)).collect();
-            }
+            (None, None) => return state.replicas.ids().collect(),
         };
         let replicas = slots.into_iter().map(|slot| state.replicas.at(slot));
         let here = replicas.filter(|replica| node.is_none_or(|node| replica.node == node));
@@ -215,7 +225,7 @@ impl<'a> View<'a> {
             let named = self.reported_spec(replica).map(|spec| self.model().app_named(spec).map(|named| named.id));
             app.is_some_and(|app| self.model().apps.contains_key(&app) && named.is_some_and(|named| named != Some(app)))
         };
-        here.filter(|replica| !is_other_app(replica)).map(|replica| self.replica_row(replica)).collect()
+        here.filter(|replica| !is_other_app(replica)).map(|replica| replica.id).collect()
     }
 
     /// Returns the app, and its runs if it is a job. Those of a service are left out, so that `exec` and `logs` do not take them for it.
@@ -264,6 +274,10 @@ impl<'a> View<'a> {
 
     pub fn nodes(&self) -> Vec<NodeRow> {
         self.model().nodes.keys().filter_map(|node| self.node(*node)).collect()
+    }
+
+    pub fn node_ids(&self) -> Vec<NodeId> {
+        self.model().nodes.keys().copied().collect()
     }
 
     pub fn node(&self, id: NodeId) -> Option<NodeRow> {

@@ -16,12 +16,12 @@ pub struct ScrapeTarget {
 }
 
 impl View<'_> {
-    pub fn scrape_targets(&self) -> Vec<ScrapeTarget> {
+    /// Returns the replicas that may have a [`Self::scrape_target`].
+    pub fn scraped_replicas(&self) -> Vec<ReplicaId> {
         let Some(state) = self.state() else { return Vec::new() };
         let has_endpoint = |app: &&App| app.history().iter().any(|one| one.spec.observability.prometheus.is_some());
         let statuses = self.model().declared_apps().filter(has_endpoint).filter_map(|app| state.apps.get(&app.id));
-        let replicas = statuses.flat_map(|status| status.replicas.values()).map(|slot| state.replicas.at(*slot));
-        replicas.filter_map(|replica| self.target_for(replica)).collect()
+        statuses.flat_map(|status| status.replicas.keys()).copied().collect()
     }
 
     pub fn scrape_target(&self, replica: ReplicaId) -> Option<ScrapeTarget> {

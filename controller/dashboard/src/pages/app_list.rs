@@ -56,11 +56,10 @@ impl PageView<'_> {
         let causes: BTreeMap<_, _> =
             problems.iter().rev().filter(|one| one.kind == "app").map(|one| (&one.name, &one.cause)).collect();
         let grant = self.grant();
-        let read = move |core: &Core| {
-            let apps = core.view().readable_apps(&grant).into_iter();
-            apps.filter_map(|app| Some((core.view().app(app.id)?, app.current.spec.job().is_some()))).collect()
-        };
-        let rows: Vec<(AppRow, bool)> = self.read(read).await?;
+        let row =
+            |core: &Core, id| Some((core.view().app(id)?, core.model().apps.get(&id)?.current.spec.job().is_some()));
+        let rows =
+            crate::reading::read_rows(self.source, move |core| Ok(core.view().readable_ids(&grant)), row).await?;
         let listed = |(row, is_job): (AppRow, bool)| {
             let (key, latest) = (object_key(&row.tenant, &row.name), self.source.traffic(row.id).latest);
             let cause = causes.get(&key).copied();

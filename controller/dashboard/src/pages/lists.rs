@@ -7,7 +7,6 @@ use bellows_core::Core;
 use bellows_core::model::grant::Grant;
 use bellows_core::model::{ImageRecord, object_key};
 use bellows_core::state::node::Liveness;
-use bellows_core::state::replica::Replica;
 use bellows_core::view::rows::{NodeRow, state_word};
 use bellows_proto::operator::Member;
 use bellows_types::outcomes::OutcomeCounts;
@@ -21,6 +20,7 @@ use super::table::{Column, text};
 use super::text::sentence;
 use super::traffic::{failed_share, mean_time};
 use super::view::PageView;
+use crate::reading::read_rows;
 
 /// Without texts of its own, because there may be 100,000.
 struct ListedReplica {
@@ -58,7 +58,7 @@ impl PageView<'_> {
     }
 
     pub(super) async fn node_rows(&self) -> Result<Vec<NodeRow>, Status> {
-        self.read(|core| core.view().nodes()).await
+        read_rows(self.source, |core| Ok(core.view().node_ids()), |core, id| core.view().node(id)).await
     }
 
     pub(super) fn nodes(&self, mut nodes: Vec<NodeRow>) -> Markup {
@@ -89,8 +89,8 @@ impl PageView<'_> {
     }
 
     pub(super) async fn replicas(&self, selection: ReplicaSelection) -> Result<Markup, Status> {
-        let grant = self.grant();
-        let mut replicas = self.read(move |core| list_replicas(core, &grant, selection)).await?;
+        let select = move |core: &Core| Ok(selection.ids(core));
+        let mut replicas = read_rows(self.source, select, replica_reader(self.grant())).await?;
         replicas.sort_by_key(|replica| (replica.state == "ready", replica.id));
         let columns: [Column<ListedReplica>; 10] = [
             ("Replica", |one| Text(one.id.to_string().into())),
@@ -191,29 +191,35 @@ fn app_key(core: &Core, app: AppId) -> String {
     object_key(core.view().target_of(app).tenant().unwrap_or("default"), &core.view().app_name(app))
 }
 
-fn list_replicas(core: &Core, grant: &Grant, selection: ReplicaSelection) -> Vec<ListedReplica> {
-    let Some(state) = core.state() else { return Vec::new() };
-    let selected: Vec<&Replica> = match selection {
-        ReplicaSelection::All => state.replicas.iter().collect(),
-        ReplicaSelection::OfApp(app) => {
-            let view = core.view();
-            let statuses = view.with_runs_of_job(app).filter_map(|app| state.apps.get(&app));
-            statuses.flat_map(|status| status.replicas.values()).map(|slot| state.replicas.at(*slot)).collect()
+impl ReplicaSelection {
+    fn ids(self, core: &Core) -> Vec<ReplicaId> {
+        let Some(state) = core.state() else { return Vec::new() };
+        match self {
+            Self::All => state.replicas.ids().collect(),
+            Self::OfApp(app) => {
+                let view = core.view();
+                let statuses = view.with_runs_of_job(app).filter_map(|app| state.apps.get(&app));
+                statuses.flat_map(|status| status.replicas.keys()).copied().collect()
+            }
+            Self::OnNode(node) => core.view().replica_ids(None, Some(node)),
         }
-        ReplicaSelection::OnNode(node) => {
-            state.replicas_on(node).into_iter().map(|slot| state.replicas.at(slot)).collect()
-        }
-    };
+    }
+}
+
+/// The rows share the names of their apps and nodes.
+fn replica_reader(grant: Grant) -> impl FnMut(&Core, ReplicaId) -> Option<ListedReplica> {
     let (mut apps, mut nodes) = (BTreeMap::new(), BTreeMap::new());
-    let listed = selected.into_iter().filter(|one| core.view().may_read(grant, one.app)).map(|one| ListedReplica {
-        id: one.id,
-        app: Arc::clone(apps.entry(one.app).or_insert_with(|| app_key(core, one.app).into())),
-        node: Arc::clone(nodes.entry(one.node).or_insert_with(|| core.view().node_name(one.node).into())),
-        state: state_word(one),
-        revision: one.revision.0,
-        attempt: one.observed.attempt,
-        used: one.observed.used,
-        outcomes: core.view().replica_outcomes(one.app, one.id),
-    });
-    listed.collect()
+    move |core, id| {
+        let one = core.state()?.replicas.get(id).filter(|one| core.view().may_read(&grant, one.app))?;
+        Some(ListedReplica {
+            id,
+            app: Arc::clone(apps.entry(one.app).or_insert_with(|| app_key(core, one.app).into())),
+            node: Arc::clone(nodes.entry(one.node).or_insert_with(|| core.view().node_name(one.node).into())),
+            state: state_word(one),
+            revision: one.revision.0,
+            attempt: one.observed.attempt,
+            used: one.observed.used,
+            outcomes: core.view().replica_outcomes(one.app, id),
+        })
+    }
 }

@@ -4,10 +4,10 @@ use bellows_core::Core;
 use bellows_core::model::command::Refusal;
 use bellows_core::model::grant::{AccessAction, AccessTarget, Grant};
 use bellows_proto::member::PageRequest;
-use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::parts::url;
+use crate::reading::read_value;
 use crate::source::ViewSource;
 
 pub(super) struct PageView<'a> {
@@ -47,10 +47,7 @@ impl PageView<'_> {
         &self,
         read: impl FnOnce(&Core) -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let (reply, result) = oneshot::channel();
-        // The visitor may have disconnected.
-        self.source.read_core(Box::new(move |core| drop(reply.send(read(core))))).await?;
-        result.await.map_err(|_| Status::internal("the controller did not read its state"))
+        read_value(self.source, read).await
     }
 
     /// Returns the link to this view with one parameter changed.

@@ -66,7 +66,7 @@ impl PageHost for Services {
     }
 
     async fn overview(&self, with_logs: bool) -> Result<Overview, Status> {
-        let mut overview = self.driver.query(Query::Overview).await?;
+        let mut overview = self.driver.overview().await?;
         // All readers get the same data, and some accounts may not read logs.
         if with_logs && !self.driver.access().state.settings.require_login {
             last_log_line::add_last_log_lines(&self.driver, &self.calls, &mut overview.apps).await;

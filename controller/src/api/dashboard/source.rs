@@ -4,7 +4,8 @@ use bellows_core::model::access::Account;
 use bellows_core::model::{App, split_key};
 use bellows_core::view::demand::ScalingSignal;
 use bellows_dashboard::{
-    AppSample, CoreReader, PageAction, SampleResolution, SignalSample, TrafficSummary, UsageSample, ViewSource,
+    AppSample, CoreReader, CoreSource, PageAction, SampleResolution, SignalSample, TrafficSummary, UsageSample,
+    ViewSource,
 };
 use bellows_proto::node::LoggedApp;
 use bellows_proto::operator::set_node_state_request::State;
@@ -32,6 +33,13 @@ pub(crate) struct VisitorSource<'s> {
 }
 
 #[tonic::async_trait]
+impl CoreSource for VisitorSource<'_> {
+    async fn read_core(&self, reader: CoreReader) -> Result<(), Status> {
+        self.services.driver.read(reader).await
+    }
+}
+
+#[tonic::async_trait]
 impl ViewSource for VisitorSource<'_> {
     fn visitor(&self) -> &Account {
         &self.by.account
@@ -39,10 +47,6 @@ impl ViewSource for VisitorSource<'_> {
 
     fn now(&self) -> Timestamp {
         self.services.clock.now()
-    }
-
-    async fn read_core(&self, reader: CoreReader) -> Result<(), Status> {
-        self.services.driver.read(reader).await
     }
 
     async fn app(&self, tenant: &str, name: &str) -> Result<App, Status> {

@@ -1,7 +1,10 @@
 use bellows_proto::{node, types as proto};
 use proto::ended::Exit;
 
-use super::{Activity, AgentReport, ExitStatus, InventoryDigest, InventorySummary, Lifecycle, NodeUsage, ReplicaReadings, ReplicaReport, Termination};
+use super::{
+    Activity, AgentReport, ExitStatus, InventoryDigest, InventorySummary, Lifecycle, NodeUsage, ReplicaReadings,
+    ReplicaReport, Termination,
+};
 use crate::ids::{AppId, LastOrder, OrderSequence, RevisionNumber, SessionId, SpecDigest};
 use crate::time::Timestamp;
 use crate::units::{Bytes, CpuMilli, Millis, Permille, Resources};

@@ -22,7 +22,7 @@ impl Services {
             grant.tenant = Some(spec.tenant);
             grant.apps = [spec.name].into();
         }
-        let mut apps = self.driver.query(|reply| Query::Apps(grant, reply)).await?;
+        let mut apps = self.driver.apps(grant).await?;
         problems::add_statistics(self, &mut apps);
         if by.account.grant.has_action(AccessAction::Logs) {
             last_log_line::add_last_log_lines(&self.driver, &self.calls, &mut apps).await;
@@ -42,11 +42,11 @@ impl Services {
         }
         let is_for_all = !only_tenant && by.account.tenant().is_none();
         let grant = by.listed_apps(if is_for_all { String::new() } else { tenant.clone() })?;
-        self.driver.query(|reply| Query::Replicas { grant, tenant, app, ended, reply }).await
+        self.driver.replicas(grant, (tenant, app), ended).await
     }
 
     pub(crate) async fn list_nodes(&self) -> Result<wire::ListNodesResponse, Status> {
-        let mut nodes: Vec<wire::Node> = self.driver.query(Query::Nodes).await?;
+        let mut nodes = self.driver.nodes().await?;
         let telemetry = self.telemetry.clone();
         let mut broken = self.driver.read(move |core| links::broken_links(core, &telemetry.lock())).await?;
         for node in &mut nodes {

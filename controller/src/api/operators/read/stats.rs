@@ -36,7 +36,7 @@ pub(crate) async fn collect(
         services.check_subject(by, &tenant, &subject).await?;
     }
     let grant = by.listed_apps(if subject.is_empty() { tenant.clone() } else { String::new() })?;
-    let replicas = services.driver.query(|reply| Query::FindReplicas { grant, tenant, subject, reply }).await?;
+    let replicas = services.driver.find_replicas(grant, tenant, subject).await?;
     let mut apps: BTreeMap<Vec<u8>, (String, String)> = BTreeMap::new();
     let mut nodes: BTreeMap<NodeId, NodeReplicas> = BTreeMap::new();
     for (node, row) in replicas {
