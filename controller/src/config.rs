@@ -12,6 +12,8 @@ pub use bellows_core::model::permitted::{PermittedOption, PermittedOptions};
 /// 365 days.
 pub const DEFAULT_CERTIFICATE_LIFE: Duration = Duration::from_secs(365 * 86_400);
 
+pub const DEFAULT_ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
+
 #[derive(Clone, Debug)]
 pub struct ControllerConfig {
     /// State directory: the Raft log, the authority's key and the administrator's credential.
@@ -41,6 +43,8 @@ pub struct ControllerConfig {
     pub feature_level: u32,
     /// The cluster's address range, used only if it has none yet. `None`: a free one is chosen.
     pub range: Option<bellows_types::ClusterRange>,
+    /// This controller starts an election when it has heard no leader for between this time and twice as long. At least 200 ms.
+    pub election_timeout: Duration,
     /// Varies election timeouts and the choice among equal nodes.
     pub seed: u64,
     /// `Rules::default()` in production; benchmarks compare others.
@@ -67,6 +71,7 @@ impl ControllerConfig {
             token: None,
             feature_level: feature_level::LATEST,
             range: None,
+            election_timeout: DEFAULT_ELECTION_TIMEOUT,
             seed: rand::random(),
             rules: Rules::default(),
             pools: Vec::new(),

@@ -10,7 +10,7 @@ use bellows_registry::blocking;
 use bellows_types::error_chain;
 use bellows_types::units::Millis;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -18,16 +18,17 @@ use tonic_health::server::HealthReporter;
 use crate::api::{self, TokenUse};
 use crate::auth::{ApiCall, RenewingCertificate};
 use crate::config::{ControllerConfig, PermittedOptions};
-use crate::driver::{ControllerError, KnownLeader};
-use crate::error::{CreateTokenError, StartError, not_writable};
+use crate::driver::KnownLeader;
+use crate::error::{ControllerError, CreateTokenError, StartError, not_writable};
 use crate::identity::FOUNDER;
-use crate::listener::ClientListener;
+use crate::listener::{ClientListener, ConnectionKind, ConnectionRuntimes};
 use crate::origin::Origin;
 use crate::peers::Peers;
 use crate::services::Services;
 use crate::startup::ControllerParts;
 use crate::state_dir::CREDENTIAL;
 use crate::tasks::{ProviderRunner, TaskRunner};
+use crate::threads::ControllerThreads;
 use crate::web::WebServer;
 
 /// A new member reports that it is ready when it votes, or after this time if it is still copying images.
@@ -35,6 +36,9 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// At a shutdown, open calls are aborted after this time.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Connections of one kind that have finished their handshake and wait for their server.
+const WAITING_CONNECTIONS: usize = 1_024;
 
 /// A running controller. Dropping it without [`Controller::shutdown`] is like `kill -9`: nothing acknowledged is lost.
 pub struct Controller {
@@ -45,6 +49,7 @@ pub struct Controller {
     stop: watch::Sender<bool>,
     driver: JoinHandle<Result<(), ControllerError>>,
     servers: JoinSet<Result<(), ControllerError>>,
+    threads: ControllerThreads,
 }
 
 impl Controller {
@@ -58,6 +63,7 @@ impl Controller {
         // rustls uses the process's default provider. An error means that it is already set.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let (stop, stopped) = watch::channel(false);
+        let threads = ControllerThreads::start()?;
         let ControllerParts {
             services,
             driver,
@@ -68,29 +74,29 @@ impl Controller {
             addresses,
             restored,
             joined,
-        } = ControllerParts::build(&config, stopped.clone()).await?;
+        } = ControllerParts::build(&config, &threads, stopped.clone()).await?;
         let (gate, health) = api::gate(&services)?;
         let (address, dashboard, credential) = (ports.address, ports.dashboard_address, config.state.join(CREDENTIAL));
-        let mut controller =
-            Self { address, dashboard, credential, services: services.clone(), stop, driver, servers: JoinSet::new() };
+        let mut controller = Self {
+            address,
+            dashboard,
+            credential,
+            services: services.clone(),
+            stop,
+            driver,
+            servers: JoinSet::new(),
+            threads,
+        };
         let web = WebServer::new(ports.dashboard, &config, gate.clone(), metrics, dashboard_certificate.clone())?;
-        let listener =
-            ClientListener::for_grpc(ports.grpc, services.peers.certificate.clone(), &services.identity.authority)?;
+        let listener = controller.listener(ports.grpc)?;
         controller.prepare(&config, restored).await?;
         controller.spawn(certify_own_address(services.peers.clone(), dashboard_certificate));
-        let grpc = api::serve(gate, listener, until_stopped(stopped.clone()));
-        controller.servers.spawn(async move { grpc.await.map_err(|error| server_error("the gRPC server", &error)) });
-        let page = web.serve(until_stopped(stopped.clone()));
+        controller.serve_grpc(gate, listener);
+        let page = web.serve(until_stopped(stopped));
         controller
             .servers
             .spawn(async move { page.await.map_err(|error| server_error("the web page's server", &error)) });
-        let links = services.peers.clone().run(config.join.clone());
-        controller.servers.spawn(async move {
-            tokio::select! {
-                reason = links => Err(ControllerError::NotAMember { reason }),
-                () = until_stopped(stopped) => Ok(()),
-            }
-        });
+        controller.connect_to_peers(config.join.clone());
         let Services { driver, calls, group, uploads, certificates, .. } = services.clone();
         controller.spawn(
             TaskRunner {
@@ -117,6 +123,40 @@ impl Controller {
         }
         tracing::info!(%address, %dashboard, member = services.peers.id, "the controller accepts calls");
         Ok(controller)
+    }
+
+    fn listener(&self, port: tokio::net::TcpListener) -> Result<ClientListener, StartError> {
+        let runtimes =
+            ConnectionRuntimes { raft: self.threads.raft.handle.clone(), agents: self.threads.agents.handle.clone() };
+        let Services { peers, identity, .. } = &self.services;
+        Ok(ClientListener::for_grpc(port, peers.certificate.clone(), &identity.authority, runtimes)?)
+    }
+
+    fn serve_grpc(&mut self, gate: api::Gate, listener: ClientListener) {
+        let mut servers = Vec::new();
+        for (kind, runtime) in [
+            (ConnectionKind::Raft, self.threads.raft.handle.clone()),
+            (ConnectionKind::Agent, self.threads.agents.handle.clone()),
+            (ConnectionKind::Other, tokio::runtime::Handle::current()),
+        ] {
+            let (sender, connections) = mpsc::channel(WAITING_CONNECTIONS);
+            let server = api::serve(gate.clone(), kind, connections, until_stopped(self.stop.subscribe()));
+            self.servers
+                .spawn_on(async { server.await.map_err(|error| server_error("the gRPC server", &error)) }, &runtime);
+            servers.push((kind, sender));
+        }
+        self.spawn(listener.distribute(servers));
+    }
+
+    fn connect_to_peers(&mut self, seeds: Vec<String>) {
+        let (links, stopped) = (self.services.peers.clone().run(seeds), until_stopped(self.stop.subscribe()));
+        let run = async {
+            tokio::select! {
+                reason = links => Err(ControllerError::NotAMember { reason }),
+                () = stopped => Ok(()),
+            }
+        };
+        self.servers.spawn_on(run, &self.threads.raft.handle);
     }
 
     /// Runs a task until the controller stops.
@@ -308,6 +348,39 @@ async fn report_health(health: HealthReporter, mut leader: watch::Receiver<Optio
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns three controllers that all vote. The first one leads.
+    async fn three_controllers(folder: &Path) -> Vec<Controller> {
+        let config = |name: &str| ControllerConfig::new(folder.join(name), folder.join(name).join("images"));
+        let mut all = vec![Controller::start(config("m1")).await.expect("the first starts")];
+        for name in ["m2", "m3"] {
+            let (by, admits) = (ApiCall::internal("test"), TokenUse::Controller { replaces: None });
+            let token = api::create_token(&all[0].services, &by, Millis(0), admits).await.expect("a token").token;
+            let joining =
+                ControllerConfig { join: vec![all[0].address().to_string()], token: Some(token), ..config(name) };
+            all.push(Controller::start(joining).await.expect("it joins"));
+        }
+        all
+    }
+
+    #[tokio::test]
+    async fn a_busy_core_keeps_the_leadership_and_a_hung_one_gives_way() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let all = three_controllers(folder.path()).await;
+        let (leader, mut seen_by_follower) = (all[0].services.driver.clone(), all[1].services.driver.leader());
+        let before = *seen_by_follower.wait_for(Option::is_some).await.expect("it runs");
+        let (_keeps_hanging, hang) = std::sync::mpsc::sync_channel::<()>(0);
+
+        // Twice the longest election timeout.
+        let hang = leader.read(move |_| hang.recv_timeout(Duration::from_secs(2)).map_err(|_| hang).err()).await;
+        leader.confirm_leadership().await.expect("it still leads");
+        assert_eq!(*seen_by_follower.borrow(), before);
+
+        let hang = hang.expect("it was read").expect("nothing was sent");
+        tokio::spawn(async move { leader.read(move |_| hang.recv()).await });
+        let successor = seen_by_follower.wait_for(|leader| leader.is_some_and(|leader| leader.id != FOUNDER));
+        tokio::time::timeout(Duration::from_secs(60), successor).await.expect("another one leads").expect("it runs");
+    }
 
     #[tokio::test]
     async fn a_failed_server_is_reported() {

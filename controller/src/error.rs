@@ -108,3 +108,26 @@ pub(crate) fn not_writable(path: &Path) -> impl Fn(io::Error) -> StartError + us
     let path = path.to_owned();
     move |source| StartError::NotWritable { path: path.clone(), flag: "--state", source }
 }
+
+/// Why the controller stopped by itself.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ControllerError {
+    #[error(
+        "cannot write the Raft log ({reason}); repair the disk, then start the controller again: nothing acknowledged is lost"
+    )]
+    Disk { reason: String },
+    #[error(
+        "cannot read entry {index} of the Raft log ({reason}); if a newer version of Bellows wrote it, start that version"
+    )]
+    Entry { index: u64, reason: String },
+    #[error(
+        "cannot read the snapshot at entry {index} ({reason}); if a newer version of Bellows wrote it, start that version"
+    )]
+    Snapshot { index: u64, reason: String },
+    #[error("{reason}")]
+    NotAMember { reason: String },
+    #[error("{part} stopped ({reason}); start the controller again")]
+    Server { part: &'static str, reason: String },
+    #[error("a part of the controller panicked ({reason}); start it again and report this defect")]
+    Panicked { reason: String },
+}

@@ -4,17 +4,17 @@
 //!   api/ (gRPC: operators, agents, peers)  bellows-dashboard, monitoring/
 //!              |  Message, Question (bounded)       |
 //!              v                                    v
-//!   driver/  one loop, one writer: owns Core and Member
-//!              |  Persist                 |  orders, answers, events
+//!   driver/  one loop, one writer: owns the core
+//!              |  proposals               |  orders, answers, events
 //!              v                          v
-//!   storage/ (own thread)          sessions, handlers
+//!   consensus/ -> storage/         sessions, handlers
 //! ```
 //!
 //! `peers/` connects the members, `api/gate` checks each call and sends it to the leader, and `group/` changes the members.
 //! `images/` resolves, stores and replicates images. `calls` reaches the agents, and `tasks/` runs the slow work that the core orders.
 //! `api/dashboard` provides the dashboard with its data, and `diagnosis/` finds what needs attention.
 //!
-//! All decisions about nodes and replicas are made in the core.
+//! `threads` says what runs where. All decisions about nodes and replicas are made in the core.
 
 mod admin_credential;
 mod api;
@@ -24,6 +24,7 @@ mod certificates;
 mod clock;
 mod cluster_key;
 mod config;
+mod consensus;
 mod controller;
 mod convert;
 mod diagnosis;
@@ -46,15 +47,17 @@ mod state_dir;
 mod status;
 mod tasks;
 mod telemetry;
+mod threads;
 mod upstream;
 mod web;
 
 pub mod storage;
 
 pub use auth::AuthorityError;
-pub use config::{ControllerConfig, DEFAULT_CERTIFICATE_LIFE, PermittedOption, PermittedOptions, Rules};
+pub use config::{
+    ControllerConfig, DEFAULT_CERTIFICATE_LIFE, DEFAULT_ELECTION_TIMEOUT, PermittedOption, PermittedOptions, Rules,
+};
 pub use controller::Controller;
 pub use convert::settings_to_wire;
-pub use driver::ControllerError;
-pub use error::{CreateTokenError, StartError};
+pub use error::{ControllerError, CreateTokenError, StartError};
 pub use monitoring::MONITORING_PATHS;

@@ -2,16 +2,20 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::serve::Listener;
+use bellows_client::RAFT_SERVER_NAME;
 use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
@@ -26,15 +30,33 @@ const SLOT_RETRY: Duration = Duration::from_millis(10);
 trait ClientIo: AsyncRead + AsyncWrite + Send {}
 impl<T: AsyncRead + AsyncWrite + Send> ClientIo for T {}
 
+/// Decides which thread serves a connection to the gRPC port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConnectionKind {
+    Raft,
+    Agent,
+    /// Operators, joining servers, and what controllers send each other beside Raft's messages.
+    Other,
+}
+
+/// The runtimes that serve other connections than those of the listener's own.
+#[derive(Clone)]
+pub(crate) struct ConnectionRuntimes {
+    pub(crate) raft: Handle,
+    pub(crate) agents: Handle,
+}
+
 pub(crate) struct ClientStream {
     io: Pin<Box<dyn ClientIo>>,
+    kind: ConnectionKind,
     pub(crate) connection: Arc<CallerConnection>,
 }
 
 pub(crate) struct ClientListener {
     tcp: TcpListener,
     tls: TlsAcceptor,
-    is_http: bool,
+    /// `None` for the dashboard's port.
+    runtimes: Option<ConnectionRuntimes>,
     anonymous: AnonymousConnections,
     /// Has no slot yet. Later connections wait in the kernel's queue.
     waiting: Option<(TcpStream, SocketAddr)>,
@@ -47,6 +69,7 @@ impl ClientListener {
         tcp: TcpListener,
         own: Arc<dyn ResolvesServerCert>,
         authority: &Authority,
+        runtimes: ConnectionRuntimes,
     ) -> Result<Self, AuthorityError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates([authority.certificate_der.clone()]);
@@ -54,26 +77,35 @@ impl ClientListener {
         let verifier = verifier.map_err(|error| AuthorityError::Unusable(io::Error::other(error)))?;
         let mut config = ServerConfig::builder().with_client_cert_verifier(verifier).with_cert_resolver(own);
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Self::new(tcp, config, false))
+        Ok(Self::new(tcp, config, Some(runtimes)))
     }
 
     pub(crate) fn for_http(tcp: TcpListener, own: Arc<dyn ResolvesServerCert>) -> Self {
-        Self::new(tcp, ServerConfig::builder().with_no_client_auth().with_cert_resolver(own), true)
+        Self::new(tcp, ServerConfig::builder().with_no_client_auth().with_cert_resolver(own), None)
     }
 
-    fn new(tcp: TcpListener, config: ServerConfig, is_http: bool) -> Self {
+    fn new(tcp: TcpListener, config: ServerConfig, runtimes: Option<ConnectionRuntimes>) -> Self {
         Self {
             tcp,
             tls: Arc::new(config).into(),
-            is_http,
+            runtimes,
             anonymous: AnonymousConnections::new(),
             waiting: None,
             handshakes: JoinSet::new(),
         }
     }
 
-    pub(crate) fn into_stream(self) -> impl futures_util::Stream<Item = io::Result<ClientStream>> {
-        futures_util::stream::unfold(self, |mut listener| async { Some((Ok(listener.accept().await.0), listener)) })
+    /// Passes each connection to the server for its kind. One whose server is that far behind is closed, so that it does
+    /// not hold up the others. Its client connects again later.
+    pub(crate) async fn distribute(mut self, servers: Vec<(ConnectionKind, mpsc::Sender<ClientStream>)>) {
+        loop {
+            let (stream, ()) = self.accept().await;
+            let (kind, address) = (stream.kind, stream.connection.address);
+            let server = servers.iter().find(|(served, _)| *served == kind);
+            if server.is_none_or(|(_, server)| server.try_send(stream).is_err()) {
+                tracing::debug!(%address, ?kind, "a connection was closed, because too many wait for their server");
+            }
+        }
     }
 
     fn begin_handshake(&mut self) {
@@ -81,7 +113,7 @@ impl ClientListener {
         let address = peer.ip().to_canonical();
         match self.anonymous.add(&stream, address) {
             Ok(slot) => {
-                let handshake = handshake(stream, address, slot, self.tls.clone(), self.is_http);
+                let handshake = handshake(stream, address, slot, self.tls.clone(), self.runtimes.clone());
                 self.handshakes.spawn(async { tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await? });
             }
             Err(NoSlot::Wait) => self.waiting = Some((stream, peer)),
@@ -118,19 +150,31 @@ async fn handshake(
     address: IpAddr,
     slot: AnonymousSlot,
     tls: TlsAcceptor,
-    is_http: bool,
+    runtimes: Option<ConnectionRuntimes>,
 ) -> io::Result<ClientStream> {
+    let is_http = runtimes.is_none();
     let mut first = [0];
     stream.set_nodelay(true)?;
     stream.peek(&mut first).await?;
     let is_tls = !is_http || first == [TLS_HANDSHAKE];
-    let mut connection =
-        CallerConnection { address, is_tls, is_http, certificate: None, slot, upstream: Default::default() };
+    let mut connection = CallerConnection {
+        address,
+        is_tls,
+        is_http,
+        certificate: None,
+        slot,
+        upstream: Default::default(),
+        session_ended: Default::default(),
+    };
     if !is_tls {
-        return Ok(ClientStream { io: Box::pin(stream), connection: Arc::new(connection) });
+        return Ok(ClientStream {
+            io: Box::pin(stream),
+            kind: ConnectionKind::Other,
+            connection: Arc::new(connection),
+        });
     }
     connection.slot.set_in_handshake(true);
-    let secure = tls.accept(stream).await?;
+    let mut secure = tls.accept(stream).await?;
     connection.certificate =
         secure.get_ref().1.peer_certificates().and_then(|chain| ClientCertificate::read(chain.first()?));
     match connection.holder() {
@@ -138,7 +182,27 @@ async fn handshake(
         // The first call shows whether the account is still valid.
         Some(Caller::Account(_)) | None => connection.slot.set_in_handshake(false),
     }
-    Ok(ClientStream { io: Box::pin(secure), connection: Arc::new(connection) })
+
+    let (socket, session) = secure.get_mut();
+    let (kind, runtime) = match (connection.holder(), &runtimes) {
+        (Some(Caller::Node(_)), Some(runtimes)) => (ConnectionKind::Agent, Some(&runtimes.agents)),
+        (Some(Caller::Member(_)), Some(runtimes)) if session.server_name() == Some(RAFT_SERVER_NAME) => {
+            (ConnectionKind::Raft, Some(&runtimes.raft))
+        }
+        _ => (ConnectionKind::Other, None),
+    };
+    if let Some(runtime) = runtime {
+        move_socket(socket, runtime)?;
+    }
+    Ok(ClientStream { io: Box::pin(secure), kind, connection: Arc::new(connection) })
+}
+
+/// Registers the socket with another runtime. Its events would otherwise still pass through the threads of this one.
+fn move_socket(socket: &mut TcpStream, runtime: &Handle) -> io::Result<()> {
+    let duplicate = socket.as_fd().try_clone_to_owned()?;
+    let _entered = runtime.enter();
+    *socket = TcpStream::from_std(duplicate.into())?;
+    Ok(())
 }
 
 impl tonic::transport::server::Connected for ClientStream {

@@ -19,8 +19,9 @@ use crate::auth::{AuthorityError, Identity, RenewingCertificate};
 use crate::calls::CallHub;
 use crate::clock::Clock;
 use crate::config::{ControllerConfig, host_and_port};
-use crate::driver::{self, ControllerError, DriverParts, Metrics, TaskOrder, Writer};
-use crate::error::StartError;
+use crate::consensus::{Consensus, RAFT_TICK, Writer};
+use crate::driver::{self, DriverParts, Metrics, TaskOrder};
+use crate::error::{ControllerError, StartError};
 use crate::group::GroupService;
 use crate::history::History;
 use crate::identity::{FOUNDER, MemberIdentity};
@@ -33,6 +34,7 @@ use crate::services::Services;
 use crate::state_dir::{CREDENTIAL, HISTORY, RAFT, StateDir, UNFINISHED};
 use crate::storage::DiskLog;
 use crate::telemetry::Telemetry;
+use crate::threads::ControllerThreads;
 
 /// A controller whose driver runs, and that is not connected to anything yet.
 pub(crate) struct ControllerParts {
@@ -50,7 +52,11 @@ pub(crate) struct ControllerParts {
 }
 
 impl ControllerParts {
-    pub(crate) async fn build(config: &ControllerConfig, stopped: watch::Receiver<bool>) -> Result<Self, StartError> {
+    pub(crate) async fn build(
+        config: &ControllerConfig,
+        threads: &ControllerThreads,
+        stopped: watch::Receiver<bool>,
+    ) -> Result<Self, StartError> {
         let (clock, state_dir) = (Clock::start(), StateDir::open(&config.state)?);
         let restored = check_state(config)?;
         let (store, pins) = open_store(config)?;
@@ -74,7 +80,7 @@ impl ControllerParts {
             core: core_config(config, &ports, identity.id, restored),
             rules: config.rules,
             identity: identity.clone(),
-            member,
+            consensus: Arc::new(Consensus::new(member)),
             writer,
             clock,
             metrics: metrics.clone(),
@@ -83,7 +89,7 @@ impl ControllerParts {
             telemetry: telemetry.clone(),
             tasks: task_sender,
         };
-        let (handle, driver) = driver::start(parts, stopped);
+        let (handle, driver) = driver::start(parts, threads, stopped);
         let images = Arc::new(ImageService::new(store, pins, identity.clone(), peers.clone(), handle.clone(), clock));
         let group = GroupService::new(handle.clone(), peers.clone(), identity.clone(), clock, config.permitted.clone());
         let (addresses, published) = watch::channel(MemberAddresses::default());
@@ -233,7 +239,11 @@ impl ControllerPorts {
 /// Opens the log and starts its writer, which keeps the state directory locked until the last batch is on disk.
 fn open_log(state_dir: StateDir, id: u64, config: &ControllerConfig) -> Result<(Member, Writer), StartError> {
     let mut log = DiskLog::open(&config.state.join(RAFT))?;
-    let member = Member::new(MemberConfig::new(MemberId(id), vec![MemberId(FOUNDER)], config.seed), &mut log)
+    let election_ticks =
+        config.election_timeout.as_millis().div_ceil(RAFT_TICK.as_millis()).try_into().unwrap_or(u32::MAX);
+    let member_config =
+        MemberConfig { election_ticks, ..MemberConfig::new(MemberId(id), vec![MemberId(FOUNDER)], config.seed) };
+    let member = Member::new(member_config, &mut log)
         .map_err(|error| StartError::Member { path: config.state.join(RAFT), source: error.into() })?;
     let writer = Writer::start(log, state_dir);
     Ok((member, writer.map_err(|source| StartError::Thread { purpose: "the Raft log", source })?))

@@ -63,7 +63,7 @@ impl Members for MemberService {
         let member = self.member(&request)?;
         let (received_bytes, complete) = self.snapshot.lock().await.add(request.into_inner())?;
         if let Some(message) = complete {
-            self.services.driver.raft(member, message).await?;
+            self.services.driver.consensus.step(member, &message);
         }
         Ok(Response::new(wire::SnapshotProgress { received_bytes }))
     }
@@ -114,7 +114,7 @@ async fn receive(
 ) -> Result<(), Status> {
     while let Some(envelope) = envelopes.message().await?.filter(|_| !services.peers.group().is_removed(member.0)) {
         check_sender("from", envelope.from, member)?;
-        services.driver.raft(member, envelope.message).await?;
+        services.driver.consensus.step(member, &envelope.message);
     }
     Ok(())
 }

@@ -67,6 +67,8 @@ pub(crate) struct CallerConnection {
     pub(crate) certificate: Option<ClientCertificate>,
     pub(crate) slot: AnonymousSlot,
     pub(crate) upstream: LeaderUpstream,
+    /// Signals the end of an agent's session on this connection.
+    pub(crate) session_ended: tokio::sync::Notify,
 }
 
 impl CallerConnection {

@@ -24,7 +24,10 @@ impl Driver {
                 self.input(Input::Hello { node, session, facts, inventory, remembered });
             }
             AgentMessage::Alive { node, session, newcomer } => self.input(Input::Alive { node, session, newcomer }),
-            AgentMessage::Report { node, session, report } => self.input(Input::Report { node, session, report }),
+            AgentMessage::Report { node, session, report } => {
+                self.sessions.release_deferred(session);
+                self.input(Input::Report { node, session, report });
+            }
             AgentMessage::Subscribe { node, session, apps, dropped } => {
                 self.input(Input::Subscribe { node, session, apps, dropped });
             }
@@ -33,9 +36,6 @@ impl Driver {
             AgentMessage::Volumes { node, session, report } => self.input(Input::Volumes { node, session, report }),
             AgentMessage::Metrics { node, session, readings } => self.input(Input::Metrics { node, session, readings }),
             AgentMessage::ChallengesServed { node, version } => self.input(Input::ChallengesServed { node, version }),
-            AgentMessage::Statistics { node, statistics } => {
-                self.telemetry.add_report(node, statistics, self.clock.now().0)
-            }
             AgentMessage::Invalid { node, session, reason } => {
                 tracing::warn!(%node, %session, reason, "an agent sent an invalid message; its session ends");
                 self.sessions.close(session, reason, false, self.core.model());

@@ -5,7 +5,7 @@ use bellows_core::ids::Token;
 use bellows_core::input::Input;
 use bellows_core::model::command::{Change, Command, Outcome};
 use bellows_core::state::metrics::MetricAssignment;
-use bellows_member::{ProposeError, Proposed};
+use bellows_member::{Member, ProposeError, Proposed, Role};
 use bellows_proto::node as proto;
 use bellows_types::{AppId, Fence, NodeId, Order, OrderAction, ReplicaId, SessionId};
 use prost::Message as _;
@@ -37,7 +37,13 @@ impl Driver {
                 self.send(node, session, Body::Probe(proto::Probe { nonce: newcomer.0 }));
             }
             Effect::Entrances { node, session, fence, changes } => {
-                self.send_with(node, session, move || Body::Entrances(entrances_to_wire(session, fence, &changes)));
+                let is_for_all = !changes.whole;
+                let build = move || Body::Entrances(entrances_to_wire(session, fence, &changes));
+                if is_for_all {
+                    self.sessions.send_paced(session, Box::new(build));
+                } else {
+                    self.send_with(node, session, build);
+                }
             }
             Effect::Allowances { node, session, fence, version, allowances, bookings } => {
                 self.flush_orders(node, session);
@@ -107,7 +113,7 @@ impl Driver {
         let bytes = command_to_log(command).encode_to_vec();
         let Change::SetGroup { group, .. } = &command.change else {
             let length = bytes.len();
-            let proposed = self.member.propose(bytes)?;
+            let proposed = self.call_as_leader(|member| member.propose(bytes))?;
             self.state_size.proposed(&self.core, proposed.index, &command.change, length);
             return Ok(proposed);
         };
@@ -115,9 +121,23 @@ impl Driver {
         if self.group_proposed_at > self.core.applied().0 || group.version != self.core.model().group.version + 1 {
             return Err(ProposeError::Busy);
         }
-        let proposed = self.member.propose_with(bytes, self.member.change_towards(group.votes()))?;
+        let proposed =
+            self.call_as_leader(|member| member.propose_with(bytes, member.change_towards(group.votes())))?;
         self.group_proposed_at = proposed.index;
         Ok(proposed)
+    }
+
+    /// Refuses a proposal that the core has decided in a leadership which has ended since.
+    fn call_as_leader(
+        &mut self,
+        propose: impl FnOnce(&mut Member) -> Result<Proposed, ProposeError>,
+    ) -> Result<Proposed, ProposeError> {
+        let assumed = self.assumed_role();
+        self.call_member(|member| match member.role() {
+            role if Some(role) == assumed => propose(member),
+            Role::Leader { .. } => Err(ProposeError::Busy),
+            Role::Follower { leader } => Err(ProposeError::NotLeader { leader }),
+        })
     }
 
     fn reply(&mut self, token: Token, result: ChangeResult) {

@@ -6,14 +6,15 @@ use bellows_core::Core;
 use bellows_core::input::{Input, Request, Requester};
 use bellows_core::model::command::Outcome;
 use bellows_dashboard::{CoreReader, CoreSource};
-use bellows_member::MemberId;
-use bellows_types::{Fence, NodeId};
+use bellows_types::{Fence, Millis, NodeId};
 use futures_util::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tonic::Status;
 
 use super::access::KnownAccess;
-use super::message::{AgentMessage, ChangeResult, DriverMessage, Query};
+use super::inbox::{AgentInbox, AgentSender};
+use super::message::{ChangeResult, DriverMessage, Query};
+use crate::consensus::Consensus;
 use crate::status::stopping;
 
 /// A member that leads with a quorum and has applied all earlier commands, as far as this member knows.
@@ -22,6 +23,8 @@ pub(crate) struct KnownLeader {
     pub(crate) id: u64,
     pub(crate) is_own: bool,
     pub(crate) fence: Fence,
+    /// The period over which agents spread their connections to its successor.
+    pub(crate) reconnect_spread: Millis,
 }
 
 type AnyAnswer = Box<dyn Any + Send>;
@@ -29,10 +32,10 @@ type AnyAnswer = Box<dyn Any + Send>;
 /// Sends messages to the driver. Every call fails after the driver has stopped.
 #[derive(Clone)]
 pub(crate) struct Handle {
-    pub(super) inbox: mpsc::Sender<DriverMessage>,
-    /// The agents' part of the inbox. Without this limit, each Raft message would wait behind all agents of a busy leader, which then
-    /// loses its quorum.
-    pub(super) agents_share: Arc<Semaphore>,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(super) requests: mpsc::Sender<DriverMessage>,
+    pub(super) queries: mpsc::Sender<Query>,
+    pub(super) agents: Arc<AgentInbox>,
     pub(super) changes: watch::Receiver<u64>,
     pub(super) leader: watch::Receiver<Option<KnownLeader>>,
     pub(super) access: watch::Receiver<Arc<KnownAccess>>,
@@ -45,7 +48,7 @@ impl Handle {
     pub(crate) async fn request(&self, by: Requester, key: &str, request: Request) -> Result<Outcome, Status> {
         let (reply, result) = oneshot::channel();
         let key = key.to_owned();
-        match self.answer(DriverMessage::Change { by, key, request, reply }, result).await? {
+        match self.answer(&self.requests, DriverMessage::Change { by, key, request, reply }, result).await? {
             ChangeResult::Decided(outcome) => Ok(outcome),
             ChangeResult::Undecided(reason) => Err(Status::unavailable(reason)),
         }
@@ -56,7 +59,7 @@ impl Handle {
         query: impl FnOnce(oneshot::Sender<Result<T, Status>>) -> Query,
     ) -> Result<T, Status> {
         let (reply, result) = oneshot::channel();
-        self.answer(DriverMessage::Query(query(reply)), result).await?
+        self.answer(&self.queries, query(reply), result).await?
     }
 
     /// Reads the core's state. `read` runs in the driver's loop, so it must be quick: read lists with
@@ -84,9 +87,14 @@ impl Handle {
     }
 
     /// Sends a message and waits for its answer.
-    async fn answer<T>(&self, message: DriverMessage, answer: oneshot::Receiver<T>) -> Result<T, Status> {
+    async fn answer<M, T>(
+        &self,
+        queue: &mpsc::Sender<M>,
+        message: M,
+        answer: oneshot::Receiver<T>,
+    ) -> Result<T, Status> {
         let answer = async {
-            self.send(message).await?;
+            queue.send(message).await.map_err(|_| stopping())?;
             answer.await.map_err(|_| stopping())
         };
         tokio::time::timeout(self.answer_timeout, answer).await.unwrap_or_else(|_| {
@@ -97,38 +105,24 @@ impl Handle {
         })
     }
 
-    /// Waits while the driver is busy, so that an agent that sends too much slows down only its own connection.
-    pub(crate) async fn agent(&self, message: AgentMessage) -> Result<(), Status> {
-        self.send(DriverMessage::Agent(message, self.agents_turn().await?)).await
+    /// Returns the queue for one stream of a node.
+    pub(crate) fn agent(&self, node: NodeId) -> AgentSender {
+        self.agents.sender(node)
     }
 
     /// Returns the cluster's name if the node belongs to it. All agents ask at once when they connect to a new leader.
     pub(crate) async fn membership(&self, node: NodeId) -> Result<String, Status> {
-        let _turn = self.agents_turn().await?;
         self.query(|reply| Query::Membership { node, reply }).await
     }
 
     /// Fails unless the node has a session with this leader. A removed node has none, and neither has one that obeys another leader.
     pub(crate) async fn require_session(&self, node: NodeId) -> Result<(), Status> {
-        let _turn = self.agents_turn().await?;
         let session = self.read(move |core| Some(core.state()?.node(node)?.live_session()?.id)).await?;
         session.map(drop).ok_or_else(|| Status::unavailable("this node has no session with this leader yet"))
     }
 
-    async fn agents_turn(&self) -> Result<OwnedSemaphorePermit, Status> {
-        self.agents_share.clone().acquire_owned().await.map_err(|_| stopping())
-    }
-
     pub(crate) async fn task_input(&self, input: Input) -> Result<(), Status> {
-        self.send(DriverMessage::Task(input)).await
-    }
-
-    pub(crate) async fn raft(&self, from: MemberId, bytes: Vec<u8>) -> Result<(), Status> {
-        self.send(DriverMessage::Raft { from, bytes }).await
-    }
-
-    pub(crate) async fn transfer_leadership(&self, to: MemberId) -> Result<(), Status> {
-        self.send(DriverMessage::TransferLeadership(to)).await
+        self.requests.send(DriverMessage::Task(input)).await.map_err(|_| stopping())
     }
 
     /// Returns when later queries see every change that was acknowledged before this call.
@@ -162,11 +156,7 @@ impl Handle {
 
     /// Waits until the driver has stopped.
     pub(crate) async fn stopped(&self) {
-        self.inbox.closed().await;
-    }
-
-    async fn send(&self, message: DriverMessage) -> Result<(), Status> {
-        self.inbox.send(message).await.map_err(|_| stopping())
+        self.requests.closed().await;
     }
 }
 
@@ -179,40 +169,24 @@ impl CoreSource for Handle {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
+    use bellows_member::{Config, Member, MemberId, MemoryLog};
 
     use super::*;
 
-    fn handle_without_a_driver() -> (Handle, mpsc::Receiver<DriverMessage>) {
-        let (inbox, unread) = mpsc::channel(2);
-        let (changes, leader) = (watch::channel(0).1, watch::channel(None).1);
-        let agents_share = Arc::new(Semaphore::new(1));
-        (
-            Handle {
-                inbox,
-                agents_share,
-                changes,
-                leader,
-                access: watch::channel(Arc::default()).1,
-                answer_timeout: Duration::from_millis(5),
-            },
-            unread,
-        )
-    }
-
-    #[tokio::test]
-    async fn raft_messages_do_not_wait_behind_agents() {
-        let (handle, _unread) = handle_without_a_driver();
-        let report = || handle.agent(AgentMessage::Statistics { node: NodeId(1), statistics: Default::default() });
-        assert!(report().now_or_never().is_some());
-        let mut waiting = Box::pin(report());
-        assert!(waiting.as_mut().now_or_never().is_none());
-        assert!(handle.raft(MemberId(2), Vec::new()).now_or_never().is_some());
-    }
-
     #[tokio::test]
     async fn a_silent_driver_is_reported_in_time() {
-        let (handle, _unread) = handle_without_a_driver();
+        let (queries, _unread) = mpsc::channel(2);
+        let member = Member::new(Config::new(MemberId(1), vec![MemberId(1)], 0), &mut MemoryLog::new());
+        let handle = Handle {
+            consensus: Arc::new(Consensus::new(member.expect("a valid member"))),
+            requests: mpsc::channel(1).0,
+            queries,
+            agents: AgentInbox::new(crate::clock::Clock::start()),
+            changes: watch::channel(0).1,
+            leader: watch::channel(None).1,
+            access: watch::channel(Arc::default()).1,
+            answer_timeout: Duration::from_millis(5),
+        };
         for _ in 0..3 {
             let status = handle.query(Query::Gauges).await.expect_err("no answer");
             assert_eq!(status.code(), tonic::Code::Unavailable);

@@ -18,23 +18,10 @@ use super::outbox::Outbox;
 use super::view::Gauges;
 use crate::auth::ApiCall;
 
+/// Changes the driver's state.
 pub(crate) enum DriverMessage {
     /// Requests a change of the declared state.
-    Change {
-        by: Requester,
-        key: String,
-        request: Request,
-        reply: oneshot::Sender<ChangeResult>,
-    },
-    Query(Query),
-    /// The permit is from `Handle::agents_share`.
-    Agent(AgentMessage, tokio::sync::OwnedSemaphorePermit),
-    /// A Raft message from another member.
-    Raft {
-        from: MemberId,
-        bytes: Vec<u8>,
-    },
-    TransferLeadership(MemberId),
+    Change { by: Requester, key: String, request: Request, reply: oneshot::Sender<ChangeResult> },
     /// Progress or result of a task.
     Task(Input),
 }
@@ -119,10 +106,6 @@ pub(crate) enum AgentMessage {
         session: SessionId,
         readings: Vec<MetricReading>,
     },
-    Statistics {
-        node: NodeId,
-        statistics: bellows_proto::node::NodeStatistics,
-    },
     /// The agent sent an invalid message. Ends the session.
     Invalid {
         node: NodeId,
@@ -133,6 +116,18 @@ pub(crate) enum AgentMessage {
         node: NodeId,
         session: SessionId,
     },
+}
+
+impl AgentMessage {
+    /// Returns whether requests wait for what the leader decides about it.
+    pub(super) fn is_wake(&self) -> bool {
+        matches!(self, Self::Traffic { report, .. } if report.apps.iter().any(|app| app.held > 0))
+    }
+
+    /// Returns whether it is a heartbeat with only measurements.
+    pub(super) fn is_plain_heartbeat(&self) -> bool {
+        matches!(self, Self::Report { report, .. } if report.has_only_measurements())
+    }
 }
 
 pub(super) type Reply<T> = oneshot::Sender<Result<T, Status>>;
@@ -152,8 +147,6 @@ pub(crate) enum Query {
     },
     /// See `Handle::confirm_leadership`.
     ConfirmLeadership(Reply<()>),
-    /// Returns how long the oldest unwritten batch of the log has waited.
-    WriteDelay(Reply<std::time::Duration>),
     /// Returns what a request would do.
     Preview {
         by: Requester,

@@ -1,6 +1,6 @@
 //! Metrics of the controller.
 
-use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, Registry};
+use prometheus::{Gauge, Histogram, HistogramOpts, IntCounter, IntGauge, Registry};
 
 /// From 10 us, which a heartbeat takes, to 2.6 s.
 const STEP_BUCKETS: [f64; 10] =
@@ -12,7 +12,8 @@ pub(crate) struct Metrics {
     pub(super) orders_sent: IntCounter,
     pub(super) placements: IntCounter,
     pub(super) inventories_requested: IntCounter,
-    pub(super) messages_dropped: IntCounter,
+    pub(crate) messages_dropped: IntCounter,
+    pub(super) backlog_seconds: Gauge,
     pub(crate) apps: IntGauge,
     pub(crate) sessions: IntGauge,
     pub(crate) leading: IntGauge,
@@ -38,6 +39,10 @@ impl Metrics {
             messages_dropped: counter(
                 "bellows_raft_letters_dropped_total",
                 "Raft messages that could not be sent to another controller.",
+            )?,
+            backlog_seconds: registered(
+                registry,
+                Gauge::new("bellows_backlog_seconds", "How long the oldest unread message of an agent has waited.")?,
             )?,
             apps: gauge("bellows_apps", "Declared apps.")?,
             sessions: gauge("bellows_agent_sessions", "Open sessions of agents.")?,

@@ -16,7 +16,7 @@ const QUEUE_LENGTH: usize = 256;
 pub(super) const ORDERS_PER_MESSAGE: usize = 1_000;
 
 /// Must stay small, because even an empty channel has room for 32 messages, and each agent has one.
-type QueuedMessage = Box<dyn FnOnce() -> wire::to_agent::Body + Send>;
+pub(super) type QueuedMessage = Box<dyn FnOnce() -> wire::to_agent::Body + Send>;
 
 /// The driver's end of the queue.
 pub(crate) struct Outbox {
@@ -70,16 +70,13 @@ pub(crate) fn outbox() -> (Outbox, OutboxStream, OutboxClosed) {
 impl Outbox {
     /// Queues a message without waiting. If the connection is closed, the message is dropped: its handler reports the disconnect.
     pub(crate) fn send(&self, body: wire::to_agent::Body) -> Result<(), OutboxFull> {
-        self.send_with(|| body)
+        self.send_with(Box::new(|| body))
     }
 
     /// Queues a message that the connection builds when it can send it. A large message for all agents thus does not block the driver,
     /// and the queues do not hold a copy each.
-    pub(crate) fn send_with(
-        &self,
-        build: impl FnOnce() -> wire::to_agent::Body + Send + 'static,
-    ) -> Result<(), OutboxFull> {
-        match self.queue.try_send(Box::new(build)) {
+    pub(super) fn send_with(&self, build: QueuedMessage) -> Result<(), OutboxFull> {
+        match self.queue.try_send(build) {
             Err(mpsc::error::TrySendError::Full(_)) => Err(OutboxFull),
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
         }
@@ -188,7 +185,7 @@ mod tests {
             built.send(()).expect("the test waits");
             acknowledge()
         };
-        outbox.send_with(build).expect("the queue has room");
+        outbox.send_with(Box::new(build)).expect("the queue has room");
         assert!(was_built.try_recv().is_err());
         assert_eq!(stream.next().await.expect("a message").expect("no error").body, Some(acknowledge()));
     }

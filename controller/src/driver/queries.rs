@@ -37,7 +37,6 @@ impl Driver {
                 drop(reply.send(self.explain(&tenant, &subject, with_nodes)))
             }
             Query::ConfirmLeadership(reply) => self.confirm_leadership(reply),
-            Query::WriteDelay(reply) => drop(reply.send(Ok(self.writer.delay()))),
             Query::Preview { by, key, request, reply } => drop(reply.send(self.preview(&by, &key, request))),
             Query::NodeOf { by, replica, reply } => drop(reply.send(self.node_of(&by, replica))),
             Query::IsTokenValid { hash, reply } => {
@@ -195,8 +194,8 @@ impl Driver {
             knows_replicas: self.core.view().cluster().is_some_and(|cluster| !cluster.may_miss_replicas()),
             apps: self.core.model().app_names.len(),
             sessions: self.sessions.len(),
-            term: self.member.term(),
-            applied: self.member.applied_index(),
+            term: self.raft.term,
+            applied: self.raft.applied,
             proposals: self.proposals.len(),
         }
     }

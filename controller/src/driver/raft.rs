@@ -2,38 +2,46 @@
 
 use bellows_core::ids::LogIndex;
 use bellows_core::input::Input;
-use bellows_member::{Actions, Committed, Restore, Role};
+use bellows_member::{Actions, Committed, Member, Restore, Role};
 use prost::Message as _;
 use tonic::Status;
 
-use super::ControllerError;
 use super::message::{Reply, TaskOrder};
 use super::run::Driver;
 use crate::convert::{decode_command, decode_model, model_to_log};
+use crate::error::ControllerError;
 
 impl Driver {
-    pub(super) fn carry_out(&mut self, actions: Actions) -> Result<(), ControllerError> {
-        for message in actions.messages {
-            if !self.peers.send(message) {
-                self.metrics.messages_dropped.inc();
-            }
+    /// Carries out what Raft has decided since the last call.
+    pub(super) fn follow_raft(&mut self) -> Result<(), ControllerError> {
+        let (output, status) = self.consensus.take_output();
+        self.raft = status;
+        let mut wants_snapshot = false;
+        for actions in output {
+            wants_snapshot |= actions.snapshot_wanted;
+            self.carry_out(actions)?;
         }
-        if let Some(batch) = actions.persist {
-            self.writer.write(batch);
+        if wants_snapshot {
+            self.take_snapshot();
         }
+        if self.has_quorum() != self.quorum {
+            self.update_quorum();
+        }
+        Ok(())
+    }
+
+    fn carry_out(&mut self, actions: Actions) -> Result<(), ControllerError> {
         if let Some(restore) = actions.restore {
             self.restore(restore)?;
         }
         for committed in actions.committed {
             self.apply(&committed)?;
+            self.consensus.note_core_progress();
         }
         let confirmed = self.reads.partition_point(|(number, _)| Some(*number) <= actions.confirmed_read);
         self.reads.drain(..confirmed).for_each(|(_, reply)| drop(reply.send(Ok(()))));
         if let Some(role) = actions.role {
             self.change_role(role);
-        }
-        if actions.snapshot_wanted {
-            self.take_snapshot();
         }
         Ok(())
     }
@@ -44,7 +52,8 @@ impl Driver {
         }
         self.last_token += 1;
         self.reads.push_back((self.last_token, reply));
-        self.member.confirm_read(self.last_token);
+        let number = self.last_token;
+        self.call_member(|member| member.confirm_read(number));
     }
 
     fn restore(&mut self, restore: Restore) -> Result<(), ControllerError> {
@@ -73,8 +82,7 @@ impl Driver {
                 self.history.begin_term(term);
                 tracing::info!(term, "this controller leads");
                 self.input(Input::BecameLeader { term });
-                self.quorum = self.member.quorum_heard();
-                self.input(Input::Quorum { heard: self.quorum });
+                self.update_quorum();
             }
             Role::Follower { leader: Some(leader) } => tracing::info!(%leader, "this controller follows"),
             Role::Follower { leader: None } => {}
@@ -101,16 +109,29 @@ impl Driver {
 
     fn take_snapshot(&mut self) {
         let model = model_to_log(self.core.model()).encode_to_vec();
-        if let Err(error) = self.member.compact(self.core.applied().0, model) {
+        let index = self.core.applied().0;
+        if let Err(error) = self.call_member(|member| member.compact(index, model)) {
             tracing::warn!(%error, "the Raft log was not compacted");
         }
     }
 
-    pub(super) fn update_quorum(&mut self) {
-        let heard = self.member.quorum_heard();
-        if heard != self.quorum {
-            self.quorum = heard;
-            self.input(Input::Quorum { heard });
-        }
+    /// Raft's thread takes up what the call causes at the end of this iteration.
+    pub(super) fn call_member<T>(&mut self, call: impl FnOnce(&mut Member) -> T) -> T {
+        self.has_called_member = true;
+        self.consensus.with_member(call)
+    }
+
+    /// Returns the role that the core's decisions assume. Raft may be ahead of it, even in a later leadership.
+    pub(super) fn assumed_role(&self) -> Option<Role> {
+        self.core.state().map(|state| Role::Leader { term: state.fence.term })
+    }
+
+    fn has_quorum(&self) -> bool {
+        self.raft.quorum_heard && Some(self.raft.role) == self.assumed_role()
+    }
+
+    fn update_quorum(&mut self) {
+        self.quorum = self.has_quorum();
+        self.input(Input::Quorum { heard: self.quorum });
     }
 }

@@ -2,49 +2,48 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::identity::MemberIdentity;
 use bellows_core::Rules;
 use bellows_core::ids::Token;
 use bellows_core::input::Input;
 use bellows_core::step::{Config, Core};
-use bellows_member::{Member, Role, StepError};
-use bellows_types::error_chain;
+use bellows_member::Role;
 use bellows_types::{AppSpec, Fence, Timestamp};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::time::MissedTickBehavior;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
 
-use super::ControllerError;
 use super::access::KnownAccess;
 use super::handle::{Handle, KnownLeader};
-use super::message::{ChangeResult, DriverMessage, Reply, TaskOrder};
+use super::inbox::AgentInbox;
+use super::message::{ChangeResult, DriverMessage, Query, Reply, TaskOrder};
 use super::metrics::Metrics;
 use super::proposals::Proposals;
 use super::sessions::Sessions;
 use super::state_size::StateSize;
-use super::writer::Writer;
 use crate::clock::Clock;
+use crate::consensus::{Consensus, RaftLoop, RaftStatus, Writer};
+use crate::error::ControllerError;
 use crate::history::History;
-use crate::peers::{JOIN_AGAIN, Peers};
+use crate::identity::MemberIdentity;
+use crate::peers::Peers;
 use crate::telemetry::Telemetry;
-
-/// The member's default timing expects this tick: a heartbeat every 100 ms, and an election after 0.5 to 1 s.
-const MEMBER_TICK: Duration = Duration::from_millis(50);
+use crate::threads::ControllerThreads;
 
 /// Clients get an error after this time instead of waiting for a slow disk.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Senders wait when this many messages are queued.
-const INBOX: usize = 1_024;
+/// Senders wait when this many requests, or as many queries, are queued.
+const QUEUE: usize = 1_024;
 
-/// Messages for each iteration: enough to commit a burst of requests with one disk write, few enough to keep the ticks regular.
-const MESSAGES_PER_ITERATION: usize = 256;
+/// The time that requests, agents and queries each get in one iteration. So none of them starves the others, and a
+/// wake waits for a few milliseconds at most.
+const TURN: Duration = Duration::from_millis(2);
 
 pub(crate) struct DriverParts {
     pub(crate) core: Config,
     pub(crate) rules: Rules,
-    pub(crate) member: Member,
+    pub(crate) consensus: Arc<Consensus>,
     pub(crate) writer: Writer,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
@@ -57,7 +56,11 @@ pub(crate) struct DriverParts {
 
 pub(super) struct Driver {
     pub(super) core: Core,
-    pub(super) member: Member,
+    pub(super) consensus: Arc<Consensus>,
+    /// As of the beginning of this iteration.
+    pub(super) raft: RaftStatus,
+    /// Raft's thread has work from this iteration.
+    pub(super) has_called_member: bool,
     pub(super) clock: Clock,
     pub(super) metrics: Arc<Metrics>,
     pub(super) peers: Arc<Peers>,
@@ -78,30 +81,53 @@ pub(super) struct Driver {
     pub(super) waiting: BTreeMap<Token, oneshot::Sender<ChangeResult>>,
     /// Inputs that follow from effects of this iteration.
     pub(super) inputs: VecDeque<Input>,
-    /// Visible state may have changed in this iteration.
-    pub(super) changed: bool,
     pub(super) last_session: u64,
+    /// What the core was last told.
     pub(super) quorum: bool,
-    pub(super) writer: Writer,
     pub(super) last_token: u64,
-    ticks: u64,
+    /// Visible state may have changed in this iteration.
+    has_changed: bool,
+    /// Heartbeats have brought new measurements. Those who wait for changes learn of them once in a tick.
+    has_measurements: bool,
+    next_tick: Instant,
     access: watch::Sender<Arc<KnownAccess>>,
     changes: watch::Sender<u64>,
     leader: watch::Sender<Option<KnownLeader>>,
 }
 
-/// Starts the driver's task. It ends when `stop` becomes true, or with an error.
+/// The receiving ends of a [`Handle`].
+struct DriverQueues {
+    requests: mpsc::Receiver<DriverMessage>,
+    queries: mpsc::Receiver<Query>,
+    agents: Arc<AgentInbox>,
+}
+
+impl Drop for DriverQueues {
+    fn drop(&mut self) {
+        self.agents.close();
+    }
+}
+
+/// Starts the driver and Raft. They end when `stop` becomes true, or with an error.
 pub(crate) fn start(
     parts: DriverParts,
+    threads: &ControllerThreads,
     stop: watch::Receiver<bool>,
-) -> (Handle, tokio::task::JoinHandle<Result<(), ControllerError>>) {
-    let (inbox, messages) = mpsc::channel(INBOX);
+) -> (Handle, JoinHandle<Result<(), ControllerError>>) {
     let (changes, changes_seen) = watch::channel(0);
     let (leader, leader_seen) = watch::channel(None);
     let (access, access_seen) = watch::channel(Arc::default());
+    let raft = RaftLoop {
+        consensus: parts.consensus.clone(),
+        writer: parts.writer,
+        peers: parts.peers.clone(),
+        messages_dropped: parts.metrics.messages_dropped.clone(),
+    };
     let driver = Driver {
         core: Core::with_rules(parts.core, Rules { spec_digest: AppSpec::digest, ..parts.rules }),
-        member: parts.member,
+        raft: parts.consensus.status(),
+        consensus: parts.consensus,
+        has_called_member: false,
         clock: parts.clock,
         metrics: parts.metrics,
         peers: parts.peers,
@@ -117,81 +143,129 @@ pub(crate) fn start(
         group_proposed_at: 0,
         waiting: BTreeMap::new(),
         inputs: VecDeque::new(),
-        changed: false,
         last_session: 0,
         quorum: false,
-        writer: parts.writer,
         last_token: 0,
-        ticks: 0,
+        has_changed: false,
+        has_measurements: false,
+        next_tick: Instant::now(),
         access,
         changes,
         leader,
     };
-    let agents_share = Arc::new(Semaphore::new(MESSAGES_PER_ITERATION));
+
+    let (request_sender, requests) = mpsc::channel(QUEUE);
+    let (query_sender, queries) = mpsc::channel(QUEUE);
+    let agents = AgentInbox::new(parts.clock);
+    threads.agents.handle.spawn(agents.clone().probe());
     let handle = Handle {
-        inbox,
-        agents_share,
+        consensus: driver.consensus.clone(),
+        requests: request_sender,
+        queries: query_sender,
+        agents: agents.clone(),
         changes: changes_seen,
         leader: leader_seen,
         access: access_seen,
         answer_timeout: ANSWER_TIMEOUT,
     };
-    (handle, tokio::spawn(driver.run(messages, stop)))
+    let queues = DriverQueues { requests, queries, agents };
+    (handle, threads.core.handle.spawn(driver.run(raft, threads.raft.handle.clone(), queues, stop)))
 }
 
 impl Driver {
     async fn run(
         mut self,
-        mut inbox: mpsc::Receiver<DriverMessage>,
+        mut raft: RaftLoop,
+        raft_thread: tokio::runtime::Handle,
+        mut queues: DriverQueues,
         mut stop: watch::Receiver<bool>,
     ) -> Result<(), ControllerError> {
-        let mut ticker = tokio::time::interval(MEMBER_TICK);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut messages = Vec::with_capacity(MESSAGES_PER_ITERATION);
-        let result = loop {
-            if let Err(error) = self.process() {
-                break Err(error);
-            }
+        // The stored log is applied before the first query is answered.
+        raft.advance()?;
+        let (keeps_raft_running, stop_raft) = oneshot::channel();
+        let mut raft = raft_thread.spawn(raft.run(stop_raft));
+
+        let (mut request, mut query) = (None, None);
+        let (result, raft_end) = loop {
+            let is_busy = match self.iterate(&mut queues, request.take(), query.take()) {
+                Ok(is_busy) => is_busy,
+                Err(error) => break (Err(error), None),
+            };
             tokio::select! {
+                biased;
                 // An error means that the controller was dropped, which also stops the driver.
-                _ = stop.wait_for(|stop| *stop) => break Ok(()),
-                _ = ticker.tick() => self.tick(),
-                written = self.writer.written() => match written {
-                    Ok(number) => self.member.persisted(number),
-                    Err(reason) => break Err(ControllerError::Disk { reason }),
-                },
-                _ = inbox.recv_many(&mut messages, MESSAGES_PER_ITERATION) => {
-                    if let Err(error) = messages.drain(..).try_for_each(|message| self.handle(message)) {
-                        break Err(error);
-                    }
-                }
+                _ = stop.wait_for(|stop| *stop) => break (Ok(()), None),
+                ended = &mut raft => break (Ok(()), Some(ended)),
+                () = std::future::ready(()), if is_busy => {}
+                () = self.consensus.output_ready() => {}
+                () = queues.agents.ready() => {}
+                Some(first) = queues.requests.recv() => request = Some(first),
+                Some(first) = queues.queries.recv() => query = Some(first),
+                () = tokio::time::sleep_until(self.next_tick.into()) => {}
             }
         };
-        self.finish(result.as_ref().err()).await;
-        result
-    }
 
-    async fn finish(mut self, error: Option<&ControllerError>) {
-        if let Some(error) = error {
-            tracing::error!(%error, "the controller stops");
-        }
         for (_, session) in self.sessions.ids() {
             self.sessions.close(session, "this controller is stopping".to_owned(), true, self.core.model());
         }
-        self.writer.finish().await;
+        drop(keeps_raft_running);
+        let raft_end = match raft_end {
+            Some(ended) => ended,
+            None => raft.await,
+        };
+        let result =
+            result.and(raft_end.unwrap_or_else(|panic| Err(ControllerError::Panicked { reason: panic.to_string() })));
+        result.inspect_err(|error| tracing::error!(%error, "the controller stops"))
     }
 
-    fn tick(&mut self) {
-        self.peers.receiving_snapshots().into_iter().for_each(|peer| self.member.snapshot_under_way(peer));
-        self.member.tick();
-        self.ticks += 1;
-        let per_core_tick = (self.core.config().limits.tick.0 / MEMBER_TICK.as_millis() as u64).max(1);
-        if self.ticks.is_multiple_of(per_core_tick) {
-            self.inputs.push_back(Input::Tick);
+    /// Gives each kind of work a turn. Returns whether one of them may have more.
+    fn iterate(
+        &mut self,
+        queues: &mut DriverQueues,
+        mut request: Option<DriverMessage>,
+        mut query: Option<Query>,
+    ) -> Result<bool, ControllerError> {
+        // Raft comes first, because nothing may be decided for a leadership that has ended.
+        self.follow_raft()?;
+
+        // Clients wait for these orders, so they are sent before anything else is handled.
+        queues.agents.take_wakes().into_iter().for_each(|queued| self.handle_agent(queued.message));
+        self.send_orders();
+
+        let has_requests =
+            take_turn(|| request.take().or_else(|| queues.requests.try_recv().ok()), |one| self.handle(one));
+        let has_reports = take_turn(
+            || queues.agents.take_oldest(),
+            |messages| messages.into_iter().for_each(|queued| self.handle_agent(queued.message)),
+        );
+        if Instant::now() >= self.next_tick {
+            self.tick(queues.agents.backlog_since());
         }
+        self.send_orders();
+        self.publish();
+        self.flush_raft();
+
+        // Readers come last, so that they delay neither these orders nor the proposals.
+        let has_queries = take_turn(|| query.take().or_else(|| queues.queries.try_recv().ok()), |one| self.answer(one));
+        self.flush_raft();
+        Ok(has_requests || has_reports || has_queries)
     }
 
-    fn handle(&mut self, message: DriverMessage) -> Result<(), ControllerError> {
+    fn tick(&mut self, backlog_since: Timestamp) {
+        let (now, interval) = (Instant::now(), Duration::from_millis(self.core.config().limits.tick.0));
+        // Missed ticks are skipped.
+        self.next_tick = Some(self.next_tick + interval).filter(|next| *next > now).unwrap_or(now + interval);
+        self.sessions.tick();
+        self.has_changed |= std::mem::take(&mut self.has_measurements);
+        let backlog = self.clock.now() - backlog_since;
+        self.metrics.backlog_seconds.set(Duration::from_millis(backlog.0).as_secs_f64());
+        if backlog.0 > 0 {
+            self.input(Input::Backlog { since: backlog_since });
+        }
+        self.input(Input::Tick);
+    }
+
+    fn handle(&mut self, message: DriverMessage) {
         match message {
             DriverMessage::Change { by, key, request, reply } => {
                 self.last_token += 1;
@@ -200,84 +274,74 @@ impl Driver {
                 self.input(Input::Request { token, by, key, request });
             }
             DriverMessage::Task(input) => self.input(input),
-            DriverMessage::Query(query) => self.answer(query),
-            DriverMessage::Agent(message, _permit) => self.handle_agent(message),
-            DriverMessage::TransferLeadership(to) => self.member.transfer_leadership(to),
-            DriverMessage::Raft { from, bytes } => match self.member.step(from, &bytes) {
-                Ok(()) => {}
-                Err(error @ StepError::LogLost { .. }) => {
-                    return Err(ControllerError::NotAMember {
-                        reason: format!("the state directory has old data: {error}. {JOIN_AGAIN}"),
-                    });
-                }
-                Err(error) => tracing::warn!(error = error_chain(&error), "a Raft message was ignored"),
-            },
         }
-        Ok(())
     }
 
-    /// Passes the input to the core at once, so that later queries of the same iteration see its result.
+    /// Passes the input to the core at once, and then the inputs that its effects cause.
     pub(super) fn input(&mut self, input: Input) {
         self.inputs.push_back(input);
-        self.step_core();
-    }
-
-    fn step_core(&mut self) {
         while let Some(input) = self.inputs.pop_front() {
-            let is_tick = matches!(input, Input::Tick);
-            let started = std::time::Instant::now();
+            let is_measurement = matches!(&input, Input::Report { report, .. } if report.has_only_measurements());
+            let is_routine = is_measurement || matches!(input, Input::Tick | Input::Backlog { .. });
+            let is_commit = matches!(input, Input::Committed { .. });
+            let started = Instant::now();
             let request = if let Input::Request { token, .. } = input { Some(token) } else { None };
             let mut effects = self.core.step(self.clock.now(), input);
             self.metrics.step_seconds.observe(started.elapsed().as_secs_f64());
             request.into_iter().for_each(|token| self.limit_state(token, &mut effects));
-            self.changed |= !is_tick || !effects.is_empty();
+            self.has_changed |= !is_routine || !effects.is_empty();
+            self.has_measurements |= is_measurement;
             // Before the replies, so that a client's next call finds its change.
             KnownAccess::publish(&self.access, self.core.model());
+            if is_commit {
+                self.peers.set_applied(self.raft.applied, &self.core.model().group);
+            }
             effects.into_iter().for_each(|effect| self.perform(effect));
         }
     }
 
-    /// Runs core and member until neither has work left, then sends the orders of this iteration together.
-    fn process(&mut self) -> Result<(), ControllerError> {
-        loop {
-            self.step_core();
-            while let Some(written) = self.writer.try_written() {
-                self.member.persisted(written.map_err(|reason| ControllerError::Disk { reason })?);
-            }
-            if !self.writer.has_room() {
-                break; // continues when a batch is written
-            }
-            let actions = self.member.ready();
-            if actions.is_empty() {
-                break;
-            }
-            self.carry_out(actions)?;
+    fn flush_raft(&mut self) {
+        if std::mem::take(&mut self.has_called_member) {
+            self.consensus.flush();
         }
-        self.update_quorum();
-        self.send_orders();
-        self.publish();
-        Ok(())
     }
 
     fn publish(&mut self) {
-        self.peers.set_applied(self.member.applied_index(), &self.core.model().group);
+        self.peers.set_applied(self.raft.applied, &self.core.model().group);
         let leader = self.known_leader();
         self.leader.send_if_modified(|published| std::mem::replace(published, leader) != leader);
-        if std::mem::take(&mut self.changed) {
+        if std::mem::take(&mut self.has_changed) {
             self.changes.send_modify(|count| *count += 1);
         }
     }
 
     pub(super) fn known_leader(&self) -> Option<KnownLeader> {
-        let id = match self.member.role() {
-            Role::Leader { .. } => self.leads_with_quorum().then_some(self.member.id()),
-            Role::Follower { leader } => leader,
+        let id = match self.raft.role {
+            Role::Leader { .. } => self.leads_with_quorum().then_some(self.peers.id),
+            Role::Follower { leader } => leader.map(|leader| leader.0),
         }?;
-        let fence = Fence { incarnation: self.core.model().incarnation, term: self.member.term() };
-        Some(KnownLeader { id: id.0, is_own: id == self.member.id(), fence })
+        let model = self.core.model();
+        Some(KnownLeader {
+            id,
+            is_own: id == self.peers.id,
+            fence: Fence { incarnation: model.incarnation, term: self.raft.term },
+            reconnect_spread: self.core.config().limits.reconnect_spread(model.nodes.len()),
+        })
     }
 
     pub(super) fn leads_with_quorum(&self) -> bool {
         self.core.is_ready() && self.quorum
     }
+}
+
+/// Handles items for the time of one turn. Returns false if there are no more.
+fn take_turn<T>(mut next: impl FnMut() -> Option<T>, mut handle: impl FnMut(T)) -> bool {
+    let until = Instant::now() + TURN;
+    while let Some(item) = next() {
+        handle(item);
+        if Instant::now() >= until {
+            return true;
+        }
+    }
+    false
 }

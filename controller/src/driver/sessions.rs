@@ -1,4 +1,7 @@
 //! Open sessions of agents. Orders and routes of one iteration are collected and sent together.
+//!
+//! A change of an app goes to all nodes. Sent at once, 10,000 such messages would delay every order by some tenths of a
+//! second. So only a few are sent in each tick, and the others with the next message to or from their node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,10 +14,15 @@ use bellows_types::{
 };
 use proto::to_agent::Body;
 
-use super::outbox::{ORDERS_PER_MESSAGE, Outbox, OutboxFull};
+use super::outbox::{ORDERS_PER_MESSAGE, Outbox, OutboxFull, QueuedMessage};
 use crate::auth::Authority;
 use crate::convert::routes_to_wire;
 use crate::identity::MemberIdentity;
+
+/// Messages for all nodes that are sent in one tick. They keep the agents' connections busy for about 10 ms.
+const PACED_PER_TICK: usize = 256;
+/// A session's deferred messages are sent when there are this many, so that they fit into its outbox.
+const MAX_DEFERRED: usize = 64;
 
 struct Session {
     node: NodeId,
@@ -23,6 +31,8 @@ struct Session {
     sent_specs: BTreeSet<SpecDigest>,
     /// Apps for which it has a proof. `None`: it keeps no proofs.
     proven: Option<BTreeSet<AppId>>,
+    /// They precede every other message.
+    deferred: Vec<QueuedMessage>,
     orders: Vec<Order>,
     routes: Vec<RouteUpdate>,
     fence: Fence,
@@ -31,8 +41,12 @@ struct Session {
 pub(super) struct Sessions {
     identity: Arc<MemberIdentity>,
     open: BTreeMap<SessionId, Session>,
-    /// Sessions with collected orders or routes.
+    /// Sessions with messages to send at the end of this iteration.
     pending: BTreeSet<SessionId>,
+    /// Sessions whose deferred messages wait for their turn.
+    deferring: BTreeSet<SessionId>,
+    /// How many more sessions get theirs in this tick.
+    turns_left: usize,
 }
 
 /// Identifies a spec in the model.
@@ -40,7 +54,13 @@ type SpecKey = (AppId, RevisionNumber, SpecDigest);
 
 impl Sessions {
     pub(super) fn new(identity: Arc<MemberIdentity>) -> Self {
-        Self { identity, open: BTreeMap::new(), pending: BTreeSet::new() }
+        Self {
+            identity,
+            open: BTreeMap::new(),
+            pending: BTreeSet::new(),
+            deferring: BTreeSet::new(),
+            turns_left: PACED_PER_TICK,
+        }
     }
 
     /// Returns the proofs that replace all which the agent has.
@@ -55,6 +75,7 @@ impl Sessions {
             outbox,
             sent_specs: BTreeSet::new(),
             proven: None,
+            deferred: Vec::new(),
             orders: Vec::new(),
             routes: Vec::new(),
             fence: Fence::default(),
@@ -72,11 +93,35 @@ impl Sessions {
 
     /// Sends a message at once. Does nothing if the session has ended.
     pub(super) fn send_with(
-        &self,
+        &mut self,
         id: SessionId,
         build: impl FnOnce() -> Body + Send + 'static,
     ) -> Result<(), OutboxFull> {
-        self.open.get(&id).map_or(Ok(()), |session| session.outbox.send_with(build))
+        let Some(session) = self.open.get_mut(&id) else { return Ok(()) };
+        session.send_deferred()?;
+        session.outbox.send_with(Box::new(build))
+    }
+
+    /// Sends a message that all nodes get: at the end of this iteration, or in a large cluster within a heartbeat.
+    pub(super) fn send_paced(&mut self, id: SessionId, message: QueuedMessage) {
+        let Some(session) = self.open.get_mut(&id) else { return };
+        session.deferred.push(message);
+        if session.deferred.len() >= MAX_DEFERRED {
+            self.pending.insert(id);
+        } else {
+            self.deferring.insert(id);
+        }
+    }
+
+    /// Sends the deferred messages of a session at the end of this iteration.
+    pub(super) fn release_deferred(&mut self, id: SessionId) {
+        if self.deferring.remove(&id) {
+            self.pending.insert(id);
+        }
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.turns_left = PACED_PER_TICK;
     }
 
     pub(super) fn add_orders(&mut self, id: SessionId, fence: Fence, orders: Vec<Order>) {
@@ -118,7 +163,10 @@ impl Sessions {
     /// Sends the collected orders and routes. Returns the number of orders, and the sessions whose outbox is full.
     pub(super) fn flush(&mut self, model: &Model) -> (u64, Vec<(NodeId, SessionId)>) {
         let (mut sent, mut slow) = (0, Vec::new());
-        for id in std::mem::take(&mut self.pending) {
+        // Their turn is last, so that the connections send the orders first.
+        let turns: Vec<_> = std::iter::from_fn(|| self.deferring.pop_first()).take(self.turns_left).collect();
+        self.turns_left -= turns.len();
+        for id in std::mem::take(&mut self.pending).into_iter().chain(turns) {
             let Some(session) = self.open.get_mut(&id) else { continue };
             sent += session.orders.len() as u64;
             if session.flush(id, model, &self.identity.authority).is_err() {
@@ -153,7 +201,12 @@ impl Sessions {
 }
 
 impl Session {
+    fn send_deferred(&mut self) -> Result<(), OutboxFull> {
+        std::mem::take(&mut self.deferred).into_iter().try_for_each(|message| self.outbox.send_with(message))
+    }
+
     fn flush(&mut self, id: SessionId, model: &Model, authority: &Authority) -> Result<(), OutboxFull> {
+        self.send_deferred()?;
         let orders = std::mem::take(&mut self.orders);
         for orders in orders.chunks(ORDERS_PER_MESSAGE) {
             let batch = proto::OrderBatch {

@@ -53,7 +53,7 @@ impl GroupService {
                 addresses: self.peers.addresses(),
                 leader_address: known.map(|leader| self.peers.address_of(leader.id)).unwrap_or_default(),
                 fence: known.map(|leader| leader.fence.into()),
-                reconnect_spread_ms: 0,
+                reconnect_spread_ms: known.map_or(0, |leader| leader.reconnect_spread.0),
             };
             published.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
             tokio::select! {

@@ -11,7 +11,6 @@ use bellows_registry::blocking;
 use tonic::Status;
 
 use super::GroupService;
-use crate::driver::Query;
 use crate::history::History;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -45,7 +44,7 @@ impl GroupService {
         let mut slow_until = Instant::now();
         loop {
             tokio::time::sleep(INTERVAL).await;
-            if self.driver.query(Query::WriteDelay).await.is_ok_and(|delay| delay > SLOW_WRITE) {
+            if self.driver.consensus.write_delay() > SLOW_WRITE {
                 slow_until = Instant::now() + SLOW_DISK_MEMORY;
             }
             let problem = match Instant::now() < slow_until {
@@ -77,10 +76,9 @@ impl GroupService {
             self.peers.reachable().into_values().filter(|other| votes(other.id) && other.disk_problem.is_empty());
         let Some(best) = able.max_by_key(|other| other.applied).filter(|_| self.driver.leads()) else { return false };
         let mut leader = self.driver.leader();
-        let handed_over = async {
-            self.driver.transfer_leadership(MemberId(best.id)).await.is_ok()
-                && leader.wait_for(|leader| leader.is_some_and(|leader| leader.id != own)).await.is_ok()
-        };
+        self.driver.consensus.transfer_leadership(MemberId(best.id));
+        let handed_over =
+            async { leader.wait_for(|leader| leader.is_some_and(|leader| leader.id != own)).await.is_ok() };
         tokio::time::timeout(HAND_OVER_TIMEOUT, handed_over).await.unwrap_or(false)
     }
 

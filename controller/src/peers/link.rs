@@ -5,14 +5,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellows_client::{connect, endpoint, is_certificate_error, mutual_tls};
+use bellows_client::{connect, endpoint, is_certificate_error, mutual_tls, raft_endpoint};
 use bellows_proto::member::Envelope;
 use bellows_proto::member::members_client::MembersClient;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Channel, Identity};
 use tonic::{Code, Status};
 
 use super::{JOIN_AGAIN, PeerCalls, PeerConnection, Peers, SILENT_AFTER, snapshot};
@@ -26,7 +26,7 @@ const QUEUE: usize = 512;
 const DUPLICATE_AFTER: Duration = Duration::from_secs(5);
 
 impl Peers {
-    /// Runs until the cluster rejects this member for good, and returns why.
+    /// Runs on Raft's thread until the cluster rejects this member for good, and returns why.
     pub(crate) async fn run(self: Arc<Self>, seeds: Vec<String>) -> String {
         let (mut changes, mut linked, mut links) = (self.changes(), BTreeSet::from([self.id]), JoinSet::new());
         for seed in seeds {
@@ -94,17 +94,23 @@ impl Peers {
     }
 
     /// Connects and introduces this member. Returns the other's id too.
-    async fn dial(&self, address: &str) -> Result<(u64, Endpoint, MembersClient<Channel>), Status> {
+    async fn dial(&self, address: &str) -> Result<(u64, MembersClient<Channel>), Status> {
         self.learn_own_address(address).await;
-        let endpoint = self.endpoint(address)?;
+        let own = &self.certificate.current().identity;
+        let endpoint =
+            raft_endpoint(address, &self.authority_pem, Identity::from_pem(&own.certificate_pem, &own.key_pem))
+                .map_err(|error| Status::unavailable(error.to_string()))?;
         let mut client = MembersClient::new(in_time(connect(&endpoint)).await?);
-        Ok((self.introduce(&mut client).await?, endpoint, client))
+        Ok((self.introduce(&mut client).await?, client))
     }
 
-    fn endpoint(&self, address: &str) -> Result<Endpoint, Status> {
+    fn calls_to(&self, address: &str) -> Result<PeerCalls, Status> {
         let own = &self.certificate.current().identity;
         let tls = mutual_tls(&self.authority_pem, &own.certificate_pem, &own.key_pem);
-        endpoint(address, tls).map_err(|error| Status::unavailable(error.to_string()))
+        let endpoint = endpoint(address, tls).map_err(|error| Status::unavailable(error.to_string()))?;
+        // A channel's tasks stay on the runtime that creates it, and this one is Raft's.
+        let _entered = self.runtime.enter();
+        Ok(PeerCalls { shared: endpoint.connect_lazy(), endpoint: Arc::new(endpoint) })
     }
 
     async fn introduce(&self, client: &mut MembersClient<Channel>) -> Result<u64, Status> {
@@ -116,14 +122,14 @@ impl Peers {
 
     async fn serve_connection(&self, to: u64, address: &str) -> Result<Infallible, Status> {
         let mut certificate = self.certificate.current();
-        let (found, endpoint, mut client) = self.dial(address).await?;
+        let (found, mut client) = self.dial(address).await?;
         if found != to {
             return Err(Status::unavailable(format!("controller m{found} has this address now")));
         }
         let (from, (messages, queued)) = (self.id, mpsc::channel(QUEUE));
         let envelopes = ReceiverStream::new(queued).map(move |message| Envelope { from, to, message });
         let mut responses = in_time(client.exchange(envelopes)).await?.into_inner();
-        let (snapshot, calls) = (watch::channel(None).0, PeerCalls::new(endpoint));
+        let (snapshot, calls) = (watch::channel(None).0, self.calls_to(address)?);
         let snapshots = snapshot::send_all(|| self.calls(to).map(|calls| calls.shared), snapshot.clone());
         self.lock().connections.insert(to, PeerConnection { messages, snapshot, calls });
         self.changed.send_replace(());
@@ -133,7 +139,7 @@ impl Peers {
                 self.introduce(&mut client).await?;
                 // A channel reconnects with the certificate that it was created with. Open calls keep the earlier channel.
                 if !Arc::ptr_eq(&std::mem::replace(&mut certificate, self.certificate.current()), &certificate) {
-                    let calls = PeerCalls::new(self.endpoint(address)?);
+                    let calls = self.calls_to(address)?;
                     self.lock().connections.entry(to).and_modify(|peer| peer.calls = calls);
                 }
             }

@@ -36,6 +36,8 @@ pub(crate) struct Peers {
     clock: Clock,
     /// The port of a controller that listens on all addresses and advertises none.
     wildcard_port: Option<u16>,
+    /// Runs the connections for other calls than Raft's.
+    runtime: tokio::runtime::Handle,
     directory: Mutex<Directory>,
     /// Signals changed members and connections.
     changed: watch::Sender<()>,
@@ -65,12 +67,6 @@ pub(crate) struct PeerCalls {
     pub(crate) shared: Channel,
     /// Opens further connections. It is replaced when the address or this member's certificate changes.
     pub(crate) endpoint: Arc<Endpoint>,
-}
-
-impl PeerCalls {
-    fn new(endpoint: Endpoint) -> Self {
-        Self { shared: endpoint.connect_lazy(), endpoint: Arc::new(endpoint) }
-    }
 }
 
 impl Directory {
@@ -108,7 +104,8 @@ impl Peers {
         wildcard_port: Option<u16>,
     ) -> Self {
         let (id, directory) = (own.id, Mutex::new(Directory { own, ..Directory::default() }));
-        Self { id, certificate, authority_pem, clock, wildcard_port, directory, changed: watch::channel(()).0 }
+        let runtime = tokio::runtime::Handle::current();
+        Self { id, certificate, authority_pem, clock, wildcard_port, runtime, directory, changed: watch::channel(()).0 }
     }
 
     pub(crate) fn group(&self) -> Arc<GroupState> {

@@ -24,7 +24,10 @@ pub(super) async fn send_all(
         let message =
             waiting.wait_for(Option::is_some).await.ok().and_then(|message| message.clone()).unwrap_or_default();
         let mut client = MembersClient::new(channel().ok_or_else(|| Status::unavailable("it is not connected"))?);
-        let (digest, mut offset) = (Sha256::digest(&*message), 0);
+        // This is Raft's thread, and a large snapshot takes some tenths of a second.
+        let hashed = message.clone();
+        let digest = bellows_registry::blocking(move || Sha256::digest(&*hashed)).await;
+        let mut offset = 0;
         while offset < message.len() {
             offset = client.put_snapshot(chunk(&message, &digest, offset)).await?.into_inner().received_bytes as usize;
         }

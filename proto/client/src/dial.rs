@@ -9,10 +9,13 @@ use tonic::Status;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::pinned::PinnedAuthority;
+use crate::renamed::AnyController;
 use crate::token::JoinToken;
 
 /// The name in the certificate of every controller, whatever its address.
 pub const SERVER_NAME: &str = "bellows-controller";
+/// A controller asks for this name (SNI) on its connection for Raft, which the other one then serves on Raft's thread.
+pub const RAFT_SERVER_NAME: &str = "raft.bellows-controller";
 
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
@@ -24,6 +27,8 @@ pub enum DialError {
         #[source]
         source: tonic::transport::Error,
     },
+    #[error("the certificate of the cluster's authority is unusable")]
+    Authority(#[source] rustls::client::VerifierBuilderError),
     #[error("cannot set up TLS for {address}")]
     Tls {
         address: String,
@@ -68,6 +73,17 @@ pub fn anonymous_tls(authority_pem: &str) -> ClientTlsConfig {
 
 pub fn endpoint(address: &str, tls: ClientTlsConfig) -> Result<Endpoint, DialError> {
     plain_endpoint(address)?.tls_config(tls).map_err(|source| DialError::Tls { address: address.to_owned(), source })
+}
+
+/// Returns the endpoint on which one controller sends Raft's messages to another.
+pub fn raft_endpoint(address: &str, authority_pem: &str, own: Identity) -> Result<Endpoint, DialError> {
+    let verifier = AnyController::new(authority_pem).map_err(DialError::Authority)?;
+    plain_endpoint(address)?
+        .tls_config_with_verifier(
+            ClientTlsConfig::new().domain_name(RAFT_SERVER_NAME).identity(own),
+            Arc::new(verifier),
+        )
+        .map_err(|source| DialError::Tls { address: address.to_owned(), source })
 }
 
 /// Returns an endpoint for a server without a certificate. The token authenticates the controller.

@@ -3,12 +3,14 @@
 mod credential;
 mod dial;
 mod pinned;
+mod renamed;
 mod token;
 mod trust;
 
 pub use credential::{Credential, CredentialError};
 pub use dial::{
-    DialError, SERVER_NAME, anonymous_tls, connect, connect_any, endpoint, join_endpoint, mutual_tls, with_scheme,
+    DialError, RAFT_SERVER_NAME, SERVER_NAME, anonymous_tls, connect, connect_any, endpoint, join_endpoint, mutual_tls,
+    raft_endpoint, with_scheme,
 };
 pub use token::{JoinToken, TokenError};
 use tonic::{Code, Status};

@@ -33,6 +33,13 @@ pub struct AgentReport {
     pub summary: Option<InventorySummary>,
 }
 
+impl AgentReport {
+    /// Returns whether it is a heartbeat without the report of a replica or an order.
+    pub fn has_only_measurements(&self) -> bool {
+        self.usage.is_some() && self.replicas.is_empty() && self.rejected.is_empty()
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeUsage {
     /// Used in the last interval by everything in the agent's cgroup subtree.

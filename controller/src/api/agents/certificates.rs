@@ -42,11 +42,12 @@ impl Services {
         let mut held = HeldCertificates::new(digests.collect::<Result<_, InvalidField>>()?);
         let mut published = self.certificates.subscribe();
         published.mark_changed();
+        let driver = self.driver.agent(node);
         loop {
             tokio::select! {
                 report = reports.message() => {
                     let Some(CertificatesReport { challenges_version: version, .. }) = report? else { return Ok(()) };
-                    self.driver.agent(AgentMessage::ChallengesServed { node, version }).await?;
+                    driver.send(AgentMessage::ChallengesServed { node, version }).await?;
                 }
                 Ok(()) = published.changed() => {
                     let publication = published.borrow_and_update().clone();

@@ -1,5 +1,7 @@
 //! The service for agents. Every call except the joins and the renewal requires the certificate of a node of this cluster.
 
+use std::sync::Arc;
+
 use bellows_core::ids::NodeId;
 use bellows_proto::node as wire;
 use bellows_proto::types::BlobChunk;
@@ -10,13 +12,13 @@ use wire::nodes_server::Nodes;
 
 use super::{join, renewal, session};
 use crate::api::gate::find_leader;
-use crate::auth::{AuditNotes, node_of};
+use crate::auth::{AuditNotes, connection_of, node_of};
 use crate::group::GroupService;
 use crate::services::Services;
 use crate::status::ResponseStream;
 
 #[derive(Clone)]
-pub(crate) struct NodeService(pub(crate) Services);
+pub(crate) struct NodeService(pub(crate) Arc<Services>);
 
 impl NodeService {
     /// Also rejects removed nodes, whose certificates are still valid.
@@ -78,20 +80,29 @@ impl Nodes for NodeService {
             let body = Some(wire::to_agent::Body::Refusal(wire::Refusal { text, retry: true, leader_address }));
             return Ok(Response::new(Box::pin(tokio_stream::once(Ok(wire::ToAgent { body })))));
         }
-        Ok(Response::new(session::serve(self.0.driver.clone(), self.0.identity.clone(), node, request.into_inner())))
+        let connection = connection_of(request.extensions())?.clone();
+        Ok(Response::new(session::serve(self.0.clone(), connection, node, request.into_inner())))
     }
 
     type CallsStream = ResponseStream<wire::Call>;
 
     async fn calls(&self, request: Request<Streaming<wire::CallReply>>) -> Result<Response<Self::CallsStream>, Status> {
         let node = self.member(&request).await?;
+        let connection = connection_of(request.extensions())?.clone();
         let mut replies = request.into_inner();
         let (stream, calls) = self.0.calls.connect(node);
         let hub = self.0.calls.clone();
         tokio::spawn(async move {
             // An error also ends the stream.
-            while let Ok(Some(reply)) = replies.message().await {
-                hub.reply(node, stream, reply);
+            let receive = async {
+                while let Ok(Some(reply)) = replies.message().await {
+                    hub.reply(node, stream, reply);
+                }
+            };
+            // The connection of a lost node stays open for longer than its session.
+            tokio::select! {
+                () = receive => {}
+                () = connection.session_ended.notified() => {}
             }
             hub.disconnect(node, stream);
         });

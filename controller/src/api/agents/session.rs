@@ -18,9 +18,10 @@ use tonic::{Status, Streaming};
 use wire::from_agent::Body;
 
 use super::join::{check_name, check_protocol};
+use crate::auth::CallerConnection;
 use crate::convert::{AgentHello, subscription_from_wire, traffic_report_from_wire};
-use crate::driver::{AgentMessage, Handle, Outbox, OutboxClosed, outbox};
-use crate::identity::MemberIdentity;
+use crate::driver::{AgentMessage, AgentSender, Outbox, OutboxClosed, outbox};
+use crate::services::Services;
 use crate::status::{ResponseStream, stopping};
 
 /// Time limit for the agent's first message.
@@ -30,23 +31,23 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_IDENTITY_BYTES: usize = 128;
 
 pub(crate) fn serve(
-    driver: Handle,
-    identity: Arc<MemberIdentity>,
+    services: Arc<Services>,
+    connection: Arc<CallerConnection>,
     node: NodeId,
     stream: Streaming<wire::FromAgent>,
 ) -> ResponseStream<wire::ToAgent> {
     let (outbox, messages, closed) = outbox();
     tokio::spawn(async move {
-        if let Err(status) = run(&driver, &identity, node, stream, outbox, closed).await {
+        if let Err(status) = run(&services, node, stream, outbox, closed).await {
             tracing::debug!(%node, status = status.message(), "an agent's session ended");
         }
+        connection.session_ended.notify_waiters();
     });
     Box::pin(messages)
 }
 
 async fn run(
-    driver: &Handle,
-    identity: &MemberIdentity,
+    services: &Services,
     node: NodeId,
     mut stream: Streaming<wire::FromAgent>,
     outbox: Outbox,
@@ -59,8 +60,8 @@ async fn run(
             return Err(status);
         }
     };
-    let proven_apps = open.assignments.map(|shown| identity.authority.proven_apps(node, &shown));
-    if proven_apps.is_none() && driver.access().state.requires_proofs() {
+    let proven_apps = open.assignments.map(|shown| services.identity.authority.proven_apps(node, &shown));
+    if proven_apps.is_none() && services.driver.access().state.requires_proofs() {
         let text = "this agent is too old for a cluster with users or tokens; upgrade it".to_owned();
         outbox.close(wire::Refusal { text, retry: true, ..Default::default() });
         return Ok(());
@@ -74,13 +75,14 @@ async fn run(
     let (reply, session) = oneshot::channel();
     let agent = AgentIdentity { machine: open.machine, boot: open.boot, instance: open.instance, name: open.name };
     let connecting = AgentMessage::Connecting { node, agent, obeyed, outbox, session: reply };
-    driver.agent(connecting).await?;
+    let driver = services.driver.agent(node);
+    driver.send(connecting).await?;
     let session = session.await.map_err(|_| stopping())?;
     let result = tokio::select! {
-        result = receive(driver, node, session, proven_apps, &mut stream) => result,
+        result = receive(services, &driver, node, session, proven_apps, &mut stream) => result,
         () = closed.closed() => Ok(()), // the driver ended the session
     };
-    driver.agent(AgentMessage::Disconnected { node, session }).await?;
+    driver.send(AgentMessage::Disconnected { node, session }).await?;
     result
 }
 
@@ -101,23 +103,25 @@ async fn receive_open(stream: &mut Streaming<wire::FromAgent>) -> Result<wire::O
 }
 
 async fn receive(
-    driver: &Handle,
+    services: &Services,
+    driver: &AgentSender,
     node: NodeId,
     session: SessionId,
     mut proven_apps: Option<Vec<AppId>>,
     stream: &mut Streaming<wire::FromAgent>,
 ) -> Result<(), Status> {
     while let Some(message) = stream.message().await? {
-        match convert(node, session, message) {
-            Ok(mut message) => {
+        match convert(services, node, session, message) {
+            Ok(None) => {}
+            Ok(Some(mut message)) => {
                 if let AgentMessage::Hello { facts, .. } = &mut message {
                     facts.proven_apps = proven_apps.take();
                 }
-                driver.agent(message).await?;
+                driver.send(message).await?;
             }
             Err(error) => {
                 let reason = error.to_string();
-                driver.agent(AgentMessage::Invalid { node, session, reason }).await?;
+                driver.send(AgentMessage::Invalid { node, session, reason }).await?;
                 return Err(error.into());
             }
         }
@@ -125,8 +129,14 @@ async fn receive(
     Ok(())
 }
 
-fn convert(node: NodeId, session: SessionId, message: wire::FromAgent) -> Result<AgentMessage, InvalidField> {
-    match message.body {
+/// Returns `None` for statistics, which the core does not need.
+fn convert(
+    services: &Services,
+    node: NodeId,
+    session: SessionId,
+    message: wire::FromAgent,
+) -> Result<Option<AgentMessage>, InvalidField> {
+    let converted = match message.body {
         Some(Body::Hello(hello)) => {
             check_session("hello.session", session, hello.session)?;
             let AgentHello { facts, inventory, remembered } = convert_required("hello", Some(hello))?;
@@ -145,7 +155,10 @@ fn convert(node: NodeId, session: SessionId, message: wire::FromAgent) -> Result
         Some(Body::MetricReadings(all)) => {
             Ok(AgentMessage::Metrics { node, session, readings: convert_all("readings", all.readings)? })
         }
-        Some(Body::Statistics(statistics)) => Ok(AgentMessage::Statistics { node, statistics }),
+        Some(Body::Statistics(statistics)) => {
+            services.telemetry.add_report(node, statistics, services.clock.now().0);
+            return Ok(None);
+        }
         Some(Body::Open(_)) => Err(InvalidField::new("body", "is a second Open")),
         Some(Body::Subscribe(message)) => {
             check_session("subscribe.session", session, message.session)?;
@@ -158,7 +171,8 @@ fn convert(node: NodeId, session: SessionId, message: wire::FromAgent) -> Result
             Ok(AgentMessage::Traffic { node, session, report })
         }
         None => Err(InvalidField::new("body", "is missing, or has a type that this version does not know")),
-    }
+    };
+    converted.map(Some)
 }
 
 /// Drops what exceeds the limits. Placement only prefers nodes by this report, so it may be incomplete.

@@ -54,6 +54,7 @@ pub fn config(dir: &Path) -> ControllerConfig {
         token: None,
         feature_level: feature_level::LATEST,
         range: None,
+        election_timeout: bellows_controller::DEFAULT_ELECTION_TIMEOUT,
         seed: 1,
         rules: Rules::default(),
         dashboard_certificate: None,
@@ -388,6 +389,7 @@ impl Agent {
     pub async fn report(&mut self, acknowledged: u64) {
         let used = types::Resources { cpu_milli: 100, memory_bytes: 64 << 20 };
         let report = node::Report {
+            summary: None,
             session: self.greeting.session,
             acknowledged,
             load: Some(node::NodeUse { used: Some(used), ..node::NodeUse::default() }),

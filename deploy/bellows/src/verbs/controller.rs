@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bellows_controller::{Controller, ControllerConfig, DEFAULT_CERTIFICATE_LIFE, Rules};
+use bellows_controller::{Controller, ControllerConfig, DEFAULT_CERTIFICATE_LIFE, DEFAULT_ELECTION_TIMEOUT, Rules};
 use bellows_types::feature_level;
 use bellows_types::ports::{CONTROLLER_PORT, DASHBOARD_PORT};
 use clap::Args;
@@ -89,6 +89,10 @@ pub struct ControllerArgs {
     #[arg(long, value_name = "LEVEL", default_value_t = feature_level::LATEST, value_parser = clap::value_parser!(u32).range(i64::from(feature_level::GROUP)..=i64::from(feature_level::LATEST)))]
     feature_level: u32,
 
+    /// How long this controller waits for a silent leader before it starts an election; raise it for slow networks [default: 500ms]
+    #[arg(long, value_name = "DURATION", value_parser = election_timeout)]
+    election_timeout: Option<Duration>,
+
     /// File with node pools, which add and delete servers; give every controller the same one
     #[arg(long, value_name = "FILE")]
     pools: Option<PathBuf>,
@@ -100,6 +104,14 @@ fn certificate_life(text: &str) -> Result<Duration, String> {
     let life = Duration::from_millis(units::duration_ms(text)?);
     let is_possible = (Duration::from_secs(10)..=5 * DEFAULT_CERTIFICATE_LIFE).contains(&life);
     is_possible.then_some(life).ok_or_else(|| "expected 10s to five years, for example 90d".to_owned())
+}
+
+fn election_timeout(text: &str) -> Result<Duration, String> {
+    let milliseconds = units::duration_ms(text)?;
+    let is_possible = (200..=10_000).contains(&milliseconds);
+    is_possible
+        .then(|| Duration::from_millis(milliseconds))
+        .ok_or_else(|| "expected 200ms to 10s, for example 2s".to_owned())
 }
 
 pub async fn run(arguments: ControllerArgs, globals: &Globals) -> Result<(), Failure> {
@@ -133,6 +145,7 @@ fn config(arguments: ControllerArgs) -> Result<ControllerConfig, Failure> {
         token: arguments.token,
         feature_level: arguments.feature_level,
         range: arguments.range,
+        election_timeout: arguments.election_timeout.unwrap_or(DEFAULT_ELECTION_TIMEOUT),
         seed: rand::random(),
         rules: Rules::default(),
     })

@@ -1,10 +1,10 @@
-//! The thread that writes the Raft log, so that the driver never blocks on the disk.
+//! The thread that writes the Raft log, so that Raft never blocks on the disk.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::mpsc as blocking;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bellows_member::{LogStorage, Persist};
 use bellows_types::error_chain;
@@ -46,8 +46,9 @@ impl Writer {
         self.pending.len() < MAX_PENDING
     }
 
-    pub(super) fn delay(&self) -> Duration {
-        self.pending.front().map(|(_, since)| since.elapsed()).unwrap_or_default()
+    /// Returns when the oldest unwritten batch was queued.
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
+        self.pending.front().map(|(_, since)| *since)
     }
 
     fn record(&mut self, written: &Result<u64, String>) {
@@ -96,7 +97,7 @@ fn write_all<S: LogStorage>(
         next = batches.try_iter().find_map(|later| batch.merge(later));
         let written = storage.persist(&batch).map(|()| batch.number).map_err(|error| error_chain(&error));
         let failed = written.is_err();
-        // If the driver has stopped, the remaining batches are still written.
+        // If Raft has stopped, the remaining batches are still written.
         let _ = report.blocking_send(written);
         if failed {
             return;
