@@ -53,6 +53,7 @@ pub use config::{
 pub use data_plane::DataPlaneError;
 pub use data_plane::link_address::addresses_towards;
 pub use identity::JoinError;
+pub use leader::finder::{ControllerDirectory, LeaderFinder};
 pub use lifecycle::agent::{Agent, StartError};
 pub use lifecycle::clean_up::{clean_up, stop_ingress};
 pub use node::limits::raise_descriptor_limit;

@@ -118,6 +118,11 @@ impl AgentCore {
         self.session.map(|session| session.id)
     }
 
+    /// Returns whether this node's ingress holds requests that no replica can take.
+    pub fn holds_any_request(&self) -> bool {
+        self.demand.apps.values().any(|demand| demand.held > 0)
+    }
+
     /// Counts the live replicas that were ordered to stop.
     pub fn stopping_count(&self) -> usize {
         self.replicas.values().filter(|replica| replica.is_live() && replica.desired.stop.is_some()).count()

@@ -79,6 +79,8 @@ pub(crate) struct Driver {
     pub(crate) swap_outs: SwapOuts,
     pub(crate) runtime: Handle,
     pub(crate) leadership: watch::Sender<Leadership>,
+    /// True while requests are held and there is no session.
+    pub(crate) holds_requests: watch::Sender<bool>,
     /// For tasks that send their result back.
     pub(crate) events: mpsc::Sender<DriverEvent>,
     pub(crate) failure: FailureSignal,
@@ -201,6 +203,8 @@ impl Driver {
         self.step(inputs)?;
         commands.into_iter().for_each(|(reply, guard)| drop(reply.send(guard)));
         self.report_volumes();
+        let holds_requests = self.core.session().is_none() && self.core.holds_any_request();
+        self.holds_requests.send_if_modified(|known| std::mem::replace(known, holds_requests) != holds_requests);
         if refused.is_some() {
             self.stopping.send_replace(self.core.stopping_count());
             self.refused.send_replace(refused);

@@ -21,8 +21,8 @@ use tonic::{Status, Streaming};
 
 use super::assignment_proofs::ProofFile;
 use super::controllers::ControllerList;
+use super::finder::LeaderFinder;
 use super::statistics::StatisticsSource;
-use crate::backoff::Backoff;
 use crate::calls::CallServer;
 use crate::event::{DriverClosed, DriverEvent, LeaderGreeting, SessionSender};
 use crate::identity::NodeIdentity;
@@ -52,6 +52,7 @@ pub(crate) struct SessionClient {
     /// Random id of this process. It reveals a second agent with the same identity.
     pub(crate) instance: String,
     pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) holds_requests: watch::Receiver<bool>,
     pub(crate) events: mpsc::Sender<DriverEvent>,
     /// The channel to the leader during a session, for image blobs.
     pub(crate) channel: watch::Sender<Option<Channel>>,
@@ -106,24 +107,18 @@ impl SessionClient {
     }
 
     async fn run_sessions(&self) {
-        let mut leader = None;
-        let mut backoff = Backoff::default();
+        let mut finder = LeaderFinder::new(self.holds_requests.clone());
         let mut other_clusters = BTreeSet::new();
         let mut refusals = RefusalLog::default();
         loop {
-            // A busy leader may answer later than the followers, which would only name it again.
-            let addresses = leader.take().map_or_else(|| self.controllers.addresses(), |leader| vec![leader]);
-            let (address, end) = self.run_session(&addresses, &mut backoff).await;
+            let (address, end) = self.run_session(&mut finder).await;
             self.channel.send_replace(None);
             match end {
                 SessionEnd::NotLeader(new_leader) => {
                     if refusals.is_due(&new_leader, Instant::now()) {
                         tracing::info!(%address, leader = %new_leader, "connecting to the leader");
                     }
-                    leader = Some(new_leader);
-                    if addresses.len() > 1 {
-                        continue;
-                    }
+                    finder.redirected(new_leader);
                 }
                 SessionEnd::Lost(cause) => tracing::warn!(%address, cause, "no session with a controller; retrying"),
                 SessionEnd::Postponed(cause) if refusals.is_due(&cause, Instant::now()) => {
@@ -152,15 +147,15 @@ impl SessionClient {
                 }
                 SessionEnd::Closed => return,
             }
-            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
     /// Returns the address that answered, or else the first, and why the session ended.
-    async fn run_session(&self, addresses: &[String], backoff: &mut Backoff) -> (String, SessionEnd) {
-        let (address, result) = match self.controllers.connect(addresses).await {
-            Ok((address, channel)) => (address, self.try_session(channel, backoff).await),
-            Err(status) => (addresses.first().cloned().unwrap_or_default(), Err(status)),
+    async fn run_session(&self, finder: &mut LeaderFinder) -> (String, SessionEnd) {
+        let (address, connected) = finder.connect(&*self.controllers).await;
+        let result = match connected {
+            Ok(channel) => self.try_session((&address, channel), finder).await,
+            Err(status) => Err(status),
         };
         let failed = |status| match leader_address(&status) {
             Some(leader) => SessionEnd::NotLeader(leader),
@@ -173,14 +168,18 @@ impl SessionClient {
         (address, result.unwrap_or_else(failed))
     }
 
-    async fn try_session(&self, channel: Channel, backoff: &mut Backoff) -> Result<SessionEnd, Status> {
+    async fn try_session(
+        &self,
+        (address, channel): (&str, Channel),
+        finder: &mut LeaderFinder,
+    ) -> Result<SessionEnd, Status> {
         let (messages, outbound) = mpsc::channel(MAX_QUEUED_REPORTS);
         messages.try_send(self.open_message().await).expect("a new channel has room for one message");
         let mut client = NodesClient::new(channel.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         let stream = client.session(ReceiverStream::new(outbound)).await?.into_inner();
-        self.converse(stream, messages, channel, backoff)
+        self.converse(stream, messages, (address, channel), finder)
             .await
             .unwrap_or_else(|invalid| Ok(SessionEnd::Lost(error_chain(&invalid))))
     }
@@ -209,8 +208,8 @@ impl SessionClient {
         &self,
         mut stream: Streaming<ToAgent>,
         messages: mpsc::Sender<FromAgent>,
-        channel: Channel,
-        backoff: &mut Backoff,
+        (address, channel): (&str, Channel),
+        finder: &mut LeaderFinder,
     ) -> Result<Result<SessionEnd, Status>, InvalidMessage> {
         let greeting = match stream.message().await {
             Ok(Some(ToAgent { body: Some(to_agent::Body::Greeting(greeting)) })) => greeting,
@@ -240,7 +239,7 @@ impl SessionClient {
         if self.send(DriverEvent::Greeting(greeted)).await.is_err() {
             return Ok(Ok(SessionEnd::Closed));
         }
-        backoff.reset();
+        finder.greeted(address, fence);
         self.channel.send_replace(Some(channel.clone()));
         let mut tasks = JoinSet::new(); // aborts the calls when the session ends
         if greeting.wants_images {
@@ -254,7 +253,7 @@ impl SessionClient {
         tasks.spawn(send_readings);
         let end = tokio::select! {
             end = self.receive(&mut stream, session, &messages, sources) => end,
-            leader = self.controllers.next_leader(channel, fence) => Ok(Ok(SessionEnd::NotLeader(leader))),
+            leader = finder.next_leader(&*self.controllers, channel) => Ok(Ok(SessionEnd::NotLeader(leader))),
             cause = closed => Ok(Ok(SessionEnd::Lost(cause.unwrap_or_else(|_| "a newer session replaced it".to_owned())))),
         };
         match self.send(DriverEvent::Core(Input::Disconnected { session })).await {

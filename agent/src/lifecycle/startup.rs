@@ -128,6 +128,7 @@ impl Components {
         on_listening: oneshot::Sender<()>,
     ) -> Result<Agent, StartError> {
         let StoredState { journal, specs, records, adopted, logged, image_store, volumes, capacity, boot } = stored;
+        let holds_requests = watch::Sender::new(false);
         let (leadership, leadership_changes) = watch::channel(highest_leadership(&records));
         let found = self.adopt_all(adopted, &live_replicas(&records), &ingress.survivors.unready());
         let first = Input::Adopted { records, found, last_contact: self.last_contact(&boot), boot: boot.clone() };
@@ -161,6 +162,7 @@ impl Components {
             health: Arc::new(self.health_checker(&mounts)),
             runtime: Handle::current(),
             leadership,
+            holds_requests: holds_requests.clone(),
             events: events.clone(),
             failure: failure.clone(),
             meter: NodeMeter::new(self.config.ignore_machine_load),
@@ -170,7 +172,9 @@ impl Components {
         };
         let mut threads = self.start_threads(&mounts, &events, &failure, capacity, logged)?;
         threads.push(start_driver(driver, receiver, first, on_listening, &failure).map_err(StartError::Thread)?);
-        let sessions = self.sessions(boot, leadership_changes, self.call_server(mounts, &events), statistics, channel);
+        let calls = self.call_server(mounts, &events);
+        let sessions =
+            self.sessions(boot, (leadership_changes, holds_requests.subscribe()), calls, statistics, channel);
         let sessions = tokio::spawn(failure.watch_task("the session with the controller", sessions));
         Ok(Agent {
             name: self.config.name,
@@ -370,7 +374,7 @@ impl Components {
     fn sessions(
         &self,
         boot: String,
-        leadership: watch::Receiver<Leadership>,
+        (leadership, holds_requests): (watch::Receiver<Leadership>, watch::Receiver<bool>),
         calls: CallServer,
         statistics: Arc<StatisticsSource>,
         channel: watch::Sender<Option<Channel>>,
@@ -383,6 +387,7 @@ impl Components {
             boot,
             instance: hex::encode(rand::random::<[u8; 16]>()),
             leadership,
+            holds_requests,
             events: calls.events.clone(),
             channel,
             calls: Arc::new(calls),

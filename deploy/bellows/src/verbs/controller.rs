@@ -116,6 +116,8 @@ fn election_timeout(text: &str) -> Result<Duration, String> {
 
 pub async fn run(arguments: ControllerArgs, globals: &Globals) -> Result<(), Failure> {
     logging::start();
+    // Each agent has a connection.
+    bellows_agent::raise_descriptor_limit();
     let mut signals = ShutdownSignals::install()?;
     let mut controller = Controller::start(config(arguments)?).await.map_err(|error| Failure::from_error(&error))?;
     print_ready(&controller, globals).await?;
