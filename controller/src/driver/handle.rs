@@ -8,7 +8,7 @@ use bellows_core::model::command::Outcome;
 use bellows_dashboard::{CoreReader, CoreSource};
 use bellows_types::{Fence, Millis, NodeId};
 use futures_util::future::BoxFuture;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tonic::Status;
 
 use super::access::KnownAccess;

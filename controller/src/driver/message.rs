@@ -5,8 +5,6 @@ use bellows_core::input::{AgentIdentity, ImageReport, Input, NodeFacts, Request,
 use bellows_core::model::command::Outcome;
 use bellows_core::model::grant::Grant;
 use bellows_core::task::{Task, TaskId};
-use bellows_dashboard::Overview;
-use bellows_member::MemberId;
 use bellows_proto::operator as proto;
 use bellows_types::metric_reading::MetricReading;
 use bellows_types::volume::VolumeReport;

@@ -5,23 +5,20 @@ use bellows_core::admission::{AdmittedAction, AdmittedRequest};
 use bellows_core::context::LEADER;
 use bellows_core::ids::{AppId, Generation, NodeId, ReplicaId};
 use bellows_core::input::{Request, Requester};
-use bellows_core::invariants::check;
 use bellows_core::model::apply::{nearest, token_holds};
 use bellows_core::model::command::Refusal;
-use bellows_core::model::grant::{AccessRole, AccessTarget, Grant};
+use bellows_core::model::grant::{AccessTarget, Grant};
 use bellows_core::state::node::Liveness;
 use bellows_core::view::explain::Answer;
 use bellows_core::view::settled::Settled;
-use bellows_dashboard::Overview;
 use bellows_proto::operator as wire;
 use bellows_types::ClusterRange;
-use bellows_types::units::Millis;
 use bellows_types::{RevisionNumber, capability};
 use tonic::Status;
 
 use super::message::Query;
 use super::run::Driver;
-use super::view::{self, Gauges};
+use super::view::Gauges;
 use crate::auth::ApiCall;
 use crate::status::{not_leading, status_of_refusal};
 

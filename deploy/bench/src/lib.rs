@@ -86,6 +86,10 @@ enum Benchmark {
     Soak(failover::soak::SoakArgs),
     Control(control::Arguments),
     Dashboard(control::dashboard::DashboardBenchArgs),
+    #[command(hide = true)]
+    SimulatedAgents(control::worker::WorkerArgs),
+    #[command(hide = true)]
+    Burn,
     Thaw(thaw::Arguments),
     Endurance(endurance::Arguments),
     Place(place::Arguments),
@@ -108,6 +112,8 @@ pub fn run(arguments: Arguments, globals: &Globals) -> Result<(), Failure> {
         Benchmark::LargeDemo { start_time } => {
             bellows_cli::execution::client(standby::large_demo::run(Duration::from_millis(start_time)))
         }
+        Benchmark::SimulatedAgents(arguments) => bellows_cli::execution::client(control::worker::run(arguments)),
+        Benchmark::Burn => control::load::burn(),
         Benchmark::Thaw(arguments) => rows::print(&thaw::run(&arguments)?, globals),
         Benchmark::Failover(arguments) => print_async(failover::run(arguments, globals), globals),
         Benchmark::Control(arguments) => print_async(control::run(arguments, globals), globals),

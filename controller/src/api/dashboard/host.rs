@@ -16,7 +16,6 @@ use super::source::VisitorSource;
 use crate::api::gate::{AuditEntry, CallOrigin, find_leader, revoked};
 use crate::auth::{ApiCall, AuditNotes, Caller};
 use crate::diagnosis::last_log_line;
-use crate::driver::Query;
 use crate::services::Services;
 
 /// In calls, for the rate limit.

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use bellows_cli::connection::Connection;
 use bellows_cli::failure::Failure;
 use bellows_cli::globals::Globals;
-use bellows_cli::requests;
 
 use super::chromium::Chromium;
-use super::{APP, TIMEOUT, add_agents, simulated_agents};
+use super::fleet::AgentFleet;
+use super::{TIMEOUT, start_replicas};
 use crate::controller_group::{ControllerGroup, healthy_leader};
 use crate::environment;
 use crate::rows::{Row, quantile};
-use crate::test_cluster::{parse_app, scale, within};
+use crate::test_cluster::scale;
 
 const VIEWS: [&str; 5] = ["/", "/apps", "/nodes", "/replicas", "/app?name=default/app-0"];
 /// The first paint is the median of this many loads.
@@ -41,36 +41,29 @@ pub struct DashboardBenchArgs {
 pub async fn run(arguments: DashboardBenchArgs, globals: &Globals) -> Result<Vec<Row>, Failure> {
     let chromium = environment::program("chromium");
     let chromium = chromium.ok_or_else(|| Failure::failed("chromium is not in PATH").hint("install it"))?;
-    bellows_agent::raise_descriptor_limit();
     let folder = environment::folder()?;
     let mut group = ControllerGroup::start(folder.path(), globals).await?;
     let leader = healthy_leader(&mut group.connection).await?;
-    let agents = simulated_agents(&mut group, leader.address).await?;
-    add_agents(&mut group, &agents, 0..arguments.nodes).await?;
-    let each = (arguments.replicas / arguments.apps).max(1);
-    for number in 0..arguments.apps {
-        let app = parse_app(&format!("name: app-{number}\nreplicas: {each}\n{APP}"), "default")?;
-        tokio::select! {
-            applied = within(TIMEOUT, "the replicas", requests::apply_and_wait(&mut group.connection, app)) => applied?,
-            cause = agents.first_end.wait() => return Err(overloaded(number * each, cause)),
-        }
-    }
+    let first_term = group.term().await?;
+    let mut fleet = AgentFleet::default();
+    fleet.grow(&mut group, arguments.nodes).await?;
+    start_replicas(&mut group, arguments.apps, arguments.replicas).await?;
     eprintln!("note: measuring the dashboard at {}", leader.dashboard);
     let watch = Duration::from_millis(arguments.watch);
     let measured = measure_views(chromium, folder.path().join("chromium"), &leader.dashboard, watch);
     let rows = tokio::select! {
         rows = measured => rows.map_err(|error| Failure::failed(format!("Chromium failed: {error:#}")))?,
-        failure = keep_growing(&mut group.connection, each) => return Err(failure),
-        cause = agents.first_end.wait() => return Err(overloaded(arguments.apps * each, cause)),
+        failure = keep_growing(&mut group.connection, arguments.replicas.div_ceil(arguments.apps)) => return Err(failure),
     };
-    let nodes = Row::new("nodes up at the end", group.status().await?.nodes_up.into(), "nodes");
+    let of_cluster = [
+        Row::new("nodes up at the end", group.status().await?.nodes_up.into(), "nodes")
+            .at_least(arguments.nodes.into()),
+        Row::new("sessions that ended", fleet.seen().ended_sessions as f64, "sessions"),
+        Row::new("elections", (group.term().await? - first_term) as f64, "elections").at_most(0.0),
+    ];
+    drop(fleet);
     group.end().await?;
-    Ok(rows.into_iter().chain([nodes.at_least(arguments.nodes.into())]).collect())
-}
-
-fn overloaded(replicas: u32, cause: &str) -> Failure {
-    Failure::failed(format!("a simulated agent lost its session after {replicas} replicas had started: {cause}"))
-        .hint("the leader and the agents probably need more CPU than this machine has; lower --nodes and --replicas")
+    Ok(rows.into_iter().chain(of_cluster).collect())
 }
 
 async fn keep_growing(connection: &mut Connection, mut replicas: u32) -> Failure {

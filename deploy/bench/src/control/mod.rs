@@ -3,111 +3,123 @@
 mod agent;
 mod chromium;
 pub mod dashboard;
+mod fleet;
 mod flood;
+pub mod load;
+mod node;
+mod phases;
+pub mod worker;
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellows_cli::failure::Failure;
 use bellows_cli::globals::Globals;
 use bellows_cli::requests;
-use bellows_proto::operator::{CreateTokenRequest, RebalanceRequest};
+use bellows_proto::operator::RebalanceRequest;
 use clap::Args;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::task::JoinHandle;
 
-use self::agent::SimulatedAgents;
+use self::fleet::AgentFleet;
 use super::controller_group::{ControllerGroup, healthy_leader};
+use super::environment;
 use super::rows::Row;
-use super::test_cluster::{parse_app, poll, scale, within};
-use super::{environment, memory};
+use super::test_cluster::{parse_app, scale, within};
 
-const APP: &str = "image: tiny\ncommand: [/bin/payload]\nresources: {cpu: 100m, memory: 64MiB}\n";
-const JOINS_AT_ONCE: usize = 32;
+/// It has a port, so every node knows a few of its replicas.
+const APP: &str = "image: tiny\ncommand: [/bin/payload]\nports: [8080]\nresources: {cpu: 100m, memory: 64MiB}\n";
 const TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_FLOOD: Duration = Duration::from_secs(20);
 
 /// Measure three controllers with simulated agents: real gRPC sessions, no containers
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  bellows bench control")]
+#[command(after_help = "Examples:
+  bellows bench control
+  bellows bench control --agents 3000 --replicas 30000 --burners 8 --rest 10m")]
 pub struct Arguments {
     /// Agents on which the replicas are started
-    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(2..=20_000))]
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(2..=20_000))]
     agents: u32,
 
     /// Replicas to declare; at least one for each agent
-    #[arg(long, default_value_t = 10_000)]
+    #[arg(long, default_value_t = 100_000)]
     replicas: u32,
 
-    /// Agents while the leader is measured at rest and a node is killed
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(2..=20_000))]
-    resting_agents: u32,
+    /// Apps among which the replicas are divided
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    apps: u32,
 
-    /// How long the leader is measured at rest, and a tenant's calls with and without another's flood
-    #[arg(long, default_value = "20s", value_parser = bellows_appfile::units::duration_ms)]
+    /// Add agents without replicas until there are this many
+    #[arg(long, value_parser = clap::value_parser!(u32).range(2..=20_000))]
+    resting_agents: Option<u32>,
+
+    /// How long the leader is measured at rest, and for at most 20 s a tenant's calls with and without another's flood
+    #[arg(long, default_value = "30s", value_parser = bellows_appfile::units::duration_ms)]
     rest: u64,
+
+    /// Processes that burn CPU while the leader is at rest
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=64))]
+    burners: u32,
+
+    /// Apps at zero that get one request each
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=2_000))]
+    wakes: u32,
 }
 
 pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
-    bellows_agent::raise_descriptor_limit();
     let folder = environment::folder()?;
     let mut group = ControllerGroup::start(folder.path(), globals).await?;
     let (leader, first_term) = (healthy_leader(&mut group.connection).await?, group.term().await?);
-    let pid = group.members[leader.id as usize - 1].id().unwrap_or_default();
+    let rest = Duration::from_millis(arguments.rest);
     // Without agents, whose heartbeats would hide a small delay.
-    let flood = flood::measure(&mut group.connection, &leader.address, Duration::from_millis(arguments.rest)).await?;
-    let agents = simulated_agents(&mut group, leader.address).await?;
-    let first = add_agents(&mut group, &agents, 0..arguments.agents).await?;
-    let app = parse_app(&format!("name: many\nreplicas: 0\n{APP}"), "default")?;
-    requests::apply_and_wait(&mut group.connection, app).await?;
-    let started = Instant::now();
-    let generation = scale(&mut group.connection, "default", "many", arguments.replicas).await?;
-    within(
-        TIMEOUT,
-        "the replicas",
-        requests::until_settled(&mut group.connection, "default".into(), "many".into(), generation),
-    )
-    .await?;
-    let rate = f64::from(arguments.replicas) / started.elapsed().as_secs_f64();
-    add_agents(&mut group, &agents, arguments.agents..arguments.resting_agents).await?;
+    let flood = flood::measure(&mut group.connection, &leader.address, rest.min(MAX_FLOOD)).await?;
+
+    let mut fleet = AgentFleet::default();
+    fleet.grow(&mut group, arguments.agents).await?;
+    let mut rows = vec![start_replicas(&mut group, arguments.apps, arguments.replicas).await?];
+    if let Some(agents) = arguments.resting_agents {
+        // It would move replicas to the new agents, and the leader would not come to rest.
+        group.connection.call(async |client| client.rebalance(RebalanceRequest { enabled: Some(false) }).await).await?;
+        fleet.grow(&mut group, agents).await?;
+    }
+
     eprintln!("note: measuring at rest; the dashboard is at {}", leader.dashboard);
-    let (cpu_before, started) = (cpu_seconds(pid)?, Instant::now());
-    tokio::time::sleep(Duration::from_millis(arguments.rest)).await;
-    let cores = (cpu_seconds(pid)? - cpu_before) / started.elapsed().as_secs_f64();
-    let (next_start, killed) = (agents.started.notified(), Instant::now());
-    first[0].abort();
-    within(TIMEOUT, "a replacement", futures_util::FutureExt::map(next_start, Ok)).await?;
-    let rows = vec![
-        Row::new("replicas declared until seen running", rate, "1/s").at_least(20_000.0),
-        Row::new("node killed, to the order of a replacement", killed.elapsed().as_secs_f64(), "s").at_most(6.0),
-        Row::new("leader at rest, CPU", cores, "cores").at_most(0.5),
-        Row::new("leader at rest, memory", memory::rss_kib(pid)? / 1024.0, "MiB").at_most(600.0),
-        Row::new("elections", (group.term().await? - first_term) as f64, "elections").at_most(0.0),
-        Row::new("nodes up at the end", group.status().await?.nodes_up.into(), "nodes")
-            .at_least((arguments.agents.max(arguments.resting_agents) - 1).into()),
-    ];
+    let with_first_leader = async {
+        rows.extend(phases::at_rest(&mut group, &fleet, leader.id, rest, arguments.burners).await?);
+        rows.extend(phases::wakes(&mut group, &mut fleet, arguments.wakes).await?);
+        rows.extend(phases::stability(&mut group, &fleet).await?);
+        rows.extend(phases::dead_node(&mut fleet).await?);
+        rows.push(Row::new("elections", (group.term().await? - first_term) as f64, "elections").at_most(0.0));
+        Ok::<_, Failure>(())
+    };
+    tokio::select! {
+        measured = with_first_leader => measured?,
+        failure = load::monitor(&leader.dashboard) => return Err(failure),
+    }
+
+    eprintln!("note: killing the leader");
+    rows.extend(phases::dead_leader(&mut group, &fleet, leader.id).await?);
+    let nodes = Row::new("nodes up at the end", group.status().await?.nodes_up.into(), "nodes");
+    rows.push(nodes.at_least((fleet.len() - 1).into()));
+    drop(fleet);
     group.end().await.map(|()| [rows, flood].concat())
 }
 
-async fn simulated_agents(group: &mut ControllerGroup, leader: String) -> Result<Arc<SimulatedAgents>, Failure> {
-    // It would move replicas to the agents that join later, and simulated agents stop none. The leader would never come to rest.
-    group.connection.call(async |client| client.rebalance(RebalanceRequest { enabled: Some(false) }).await).await?;
-    let created =
-        group.connection.call(async |client| client.create_token(CreateTokenRequest::default()).await).await?;
-    SimulatedAgents::new(leader, &created.token).map(Arc::new)
-}
-
-async fn add_agents(
-    group: &mut ControllerGroup,
-    agents: &Arc<SimulatedAgents>,
-    numbers: std::ops::Range<u32>,
-) -> Result<Vec<JoinHandle<()>>, Failure> {
-    let started = stream::iter(numbers.clone()).map(|number| agents.clone().start(number)).buffered(JOINS_AT_ONCE);
-    let tasks =
-        started.try_collect().await.map_err(|error| Failure::failed(format!("a simulated agent failed: {error:#}")))?;
-    poll("all nodes", async || (group.status().await.ok()?.nodes_up >= numbers.end).then_some(())).await.map(|()| tasks)
-}
-
-fn cpu_seconds(pid: u32) -> Result<f64, Failure> {
-    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.cast_signed()));
-    Ok(Duration::from(clock.and_then(nix::time::clock_gettime).map_err(std::io::Error::from)?).as_secs_f64())
+/// Divides the replicas among the apps `app-0`, `app-1` and so on, and waits until all run.
+async fn start_replicas(group: &mut ControllerGroup, apps: u32, replicas: u32) -> Result<Row, Failure> {
+    let connection = &mut group.connection;
+    for number in 0..apps {
+        let app = parse_app(&format!("name: app-{number}\nreplicas: 0\n{APP}"), "default")?;
+        requests::apply_and_wait(connection, app).await?;
+    }
+    let started = Instant::now();
+    let mut scaled = Vec::new();
+    for number in 0..apps {
+        let (name, share) = (format!("app-{number}"), replicas / apps + u32::from(number < replicas % apps));
+        scaled.push((scale(connection, "default", &name, share).await?, name));
+    }
+    for (generation, name) in scaled {
+        within(TIMEOUT, "the replicas", requests::until_settled(connection, "default".into(), name, generation))
+            .await?;
+    }
+    let rate = f64::from(replicas) / started.elapsed().as_secs_f64();
+    Ok(Row::new("replicas declared until seen running", rate, "1/s").at_least(20_000.0))
 }

@@ -13,7 +13,6 @@ use tonic::Status;
 
 use crate::auth::ApiCall;
 use crate::calls::{CallBody, ReplyBody};
-use crate::driver::Query;
 use crate::services::Services;
 
 /// An agent measures some hundred replicas within a few milliseconds.

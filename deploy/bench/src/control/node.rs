@@ -1,0 +1,105 @@
+//! The replicas of a simulated agent. They are ready as soon as they are ordered, and their use changes all the time.
+
+use std::collections::BTreeMap;
+
+use bellows_types::report::{NodeUsage, ReportPacker, Termination};
+use bellows_types::{
+    Activity, AgentReport, Bytes, CpuMilli, ExitStatus, Fence, LastOrder, Lifecycle, Millis, Order, OrderAction,
+    OrderSequence, ReplicaId, ReplicaReport, Resources, SessionId, Timestamp,
+};
+
+/// As the benchmark's apps declare.
+const RESERVED: Resources = Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) };
+
+#[derive(Default)]
+pub(super) struct SimulatedNode {
+    replicas: BTreeMap<ReplicaId, ReplicaReport>,
+    packer: ReportPacker,
+    acknowledged: OrderSequence,
+    pub(super) allowances_version: u64,
+}
+
+impl SimulatedNode {
+    pub(super) fn replica_count(&self) -> usize {
+        self.replicas.len()
+    }
+
+    /// Begins a session, and returns the inventory for its hello.
+    pub(super) fn begin_session(&mut self) -> Vec<ReplicaReport> {
+        let mut inventory: Vec<_> = self.replicas.values().cloned().collect();
+        self.packer = ReportPacker::new(&mut inventory);
+        self.acknowledged = OrderSequence(0);
+        self.allowances_version = 0;
+        inventory
+    }
+
+    pub(super) fn request_inventory(&mut self) {
+        self.packer.request_inventory();
+    }
+
+    /// Carries out the orders, and returns the report about them.
+    pub(super) fn obey(&mut self, fence: Fence, session: SessionId, orders: Vec<Order>) -> AgentReport {
+        let mut changed = BTreeMap::new();
+        for order in orders {
+            self.acknowledged = order.sequence;
+            if let Some(started) = started(&order) {
+                self.replicas.insert(order.replica, started);
+            }
+            let Some(replica) = self.replicas.get_mut(&order.replica) else { continue };
+            replica.last_order = LastOrder { fence, session, sequence: order.sequence };
+            replica.parked = order.action == OrderAction::Park;
+            replica.activity = Activity::default();
+            let mut report = replica.clone();
+            if matches!(order.action, OrderAction::Stop { .. } | OrderAction::StopAfterJob { .. }) {
+                self.replicas.remove(&order.replica);
+                report.lifecycle = Lifecycle::Ended;
+                report.ready = false;
+                let (exit, reason) = (ExitStatus::Code(0), order.reason);
+                report.termination = Some(Termination { exit, reason, requested: true, at: Timestamp(0) });
+            }
+            changed.insert(report.id, report);
+        }
+        self.report(None, changed.into_values().collect())
+    }
+
+    /// `elapsed` is the time since the last one. Each replica is busy in a tenth of the heartbeats.
+    pub(super) fn heartbeat(&mut self, elapsed: Millis) -> AgentReport {
+        let mut used = Resources::default();
+        for replica in self.replicas.values_mut() {
+            let draw: u64 = rand::random();
+            replica.uptime = replica.uptime + elapsed;
+            replica.used = Resources { cpu: CpuMilli(draw % 80), memory: Bytes((24 << 20) + (draw >> 8) % (16 << 20)) };
+            replica.activity = match replica.activity {
+                _ if (draw >> 40).is_multiple_of(10) && !replica.parked => Activity::Busy { requests: 0 },
+                Activity::Idle { duration } => Activity::Idle { duration: duration + elapsed },
+                Activity::Busy { .. } => Activity::default(),
+            };
+            used += replica.used;
+        }
+        self.report(Some(NodeUsage { used, ..NodeUsage::default() }), self.replicas.values().cloned().collect())
+    }
+
+    pub(super) fn report(&mut self, usage: Option<NodeUsage>, replicas: Vec<ReplicaReport>) -> AgentReport {
+        let Self { acknowledged, allowances_version, .. } = *self;
+        let mut report = AgentReport { acknowledged, usage, replicas, allowances_version, ..AgentReport::default() };
+        self.packer.pack(&mut report);
+        report
+    }
+}
+
+fn started(order: &Order) -> Option<ReplicaReport> {
+    let OrderAction::Start { app, revision, digest } = order.action else { return None };
+    Some(ReplicaReport {
+        id: order.replica,
+        app,
+        revision,
+        digest,
+        attempt: 1,
+        lifecycle: Lifecycle::Running,
+        ready: true,
+        address: format!("10.70.0.{}", order.replica.counter % 250),
+        reserved: RESERVED,
+        reason: order.reason.clone(),
+        ..ReplicaReport::default()
+    })
+}
