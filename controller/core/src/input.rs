@@ -1,6 +1,7 @@
 //! Everything that can happen to the leader. `Core::step` takes nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 pub use bellows_types::order::{RejectedOrder, RejectionCause};
 pub use bellows_types::ports::NodePorts;
@@ -151,8 +152,8 @@ pub struct NodeFacts {
     #[serde(default)]
     pub allowances: Vec<Allowance>,
     /// See `bellows_types::capability`.
-    #[serde(default)]
-    pub capabilities: BTreeSet<String>,
+    #[serde(default, with = "shared")]
+    pub capabilities: Arc<BTreeSet<String>>,
     /// `None` from an agent without generations. The leader moves it, and the specs, into its own tables.
     #[serde(default)]
     pub volumes: Option<VolumeReport>,
@@ -218,4 +219,19 @@ pub struct ImageReport {
     pub ready: BTreeSet<String>,
     /// Progress or last error of each pull.
     pub pulls: BTreeMap<String, String>,
+}
+
+/// Serialises an `Arc` as its value.
+mod shared {
+    use std::sync::Arc;
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub fn serialize<T: Serialize, S: Serializer>(value: &Arc<T>, serializer: S) -> Result<S::Ok, S::Error> {
+        T::serialize(value, serializer)
+    }
+
+    pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<T>, D::Error> {
+        T::deserialize(deserializer).map(Arc::new)
+    }
 }

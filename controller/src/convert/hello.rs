@@ -40,7 +40,7 @@ impl TryFrom<proto::Hello> for AgentHello {
             labels: hello.labels,
             version: version::of_peer(&hello.version, &capabilities).to_owned(),
             ingress: hello.ingress_address,
-            capabilities,
+            capabilities: capabilities.into(),
             volumes: hello
                 .volumes
                 .map(TryInto::try_into)

@@ -137,7 +137,7 @@ impl SimulatedServer {
             ingress: "link".to_owned(),
             allowances: Vec::new(),
             bookings: Vec::new(),
-            capabilities: bellows_types::capability::all(),
+            capabilities: bellows_types::capability::all().into(),
             volumes: Some(self.disk.report()),
             specs: Vec::new(),
             proven_apps: self.proofs.clone().map(Vec::from_iter),

@@ -183,8 +183,12 @@ impl ElasticCluster {
         // An agent tries again.
         let outcome = self.request(request.clone()).or_else(|| self.request(request));
         let Some(Outcome::Node { node }) = outcome else { return None };
-        let facts =
-            NodeFacts { capacity, labels, capabilities: bellows_types::capability::all(), ..NodeFacts::default() };
+        let facts = NodeFacts {
+            capacity,
+            labels,
+            capabilities: bellows_types::capability::all().into(),
+            ..NodeFacts::default()
+        };
         self.agents.insert(node, SimulatedNode::new(self.now, node, name, facts));
         Some(node)
     }

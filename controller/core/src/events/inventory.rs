@@ -32,6 +32,7 @@ pub struct Hello {
 pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hello: Hello) {
     let Hello { mut facts, inventory, remembered } = hello;
     let (files, specs) = (facts.volumes.take(), std::mem::take(&mut facts.specs));
+    ctx.state.share_capabilities(&mut facts.capabilities);
     let now = ctx.now;
     let Some(status) = ctx.state.node_mut(node) else {
         return;

@@ -41,7 +41,7 @@ pub fn take_class<'a>(
     let mut taken = ClassOf { key, class, spec, leaving };
     let changes = view.state.node_changes.since(taken.class.position).filter(|_| !taken.class.is_empty());
     match changes {
-        Some(changed) => changed.iter().for_each(|node| taken.refresh(view, *node)),
+        Some(changed) => without_repeats(changed).for_each(|node| taken.refresh(view, node)),
         None => {
             taken.class.clear();
             view.state.nodes().for_each(|(node, _)| taken.refresh(view, node));
@@ -49,6 +49,15 @@ pub fn take_class<'a>(
     }
     taken.class.position = view.state.node_changes.end();
     taken
+}
+
+/// After a few seconds of heartbeats, the log has every node several times.
+fn without_repeats(changed: &[NodeId]) -> impl Iterator<Item = NodeId> {
+    let mut seen = vec![0_u64; changed.iter().max().map_or(0, |last| last.0 as usize / 64 + 1)];
+    changed.iter().copied().filter(move |node| {
+        let (word, bit) = (&mut seen[node.0 as usize / 64], 1 << (node.0 % 64));
+        std::mem::replace(word, *word | bit) & bit == 0
+    })
 }
 
 impl ClassOf<'_> {

@@ -69,7 +69,12 @@ pub fn note_full(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, role: Re
 /// Notes a lost node, and limits replacements when too many nodes are lost or silent at once.
 pub fn note_loss(ctx: &mut LeaderContext<'_>) {
     let (now, limits) = (ctx.now, ctx.limits);
-    let nodes = ctx.state.nodes().count();
+    // This visits every node, and thousands can be lost in one step. Further ones would only renew the limit.
+    let limiter = &mut ctx.state.replacement_limiter;
+    if limiter.active_until >= now + limits.limit_replacements_for {
+        return limiter.recent_losses.push(now);
+    }
+    let nodes = ctx.state.node_count();
     // Nodes that are silent but not lost yet belong to the same incident.
     let is_silent = |status: &NodeStatus| {
         status.ever_heard && status.liveness != Liveness::Lost && now >= status.heard + limits.node_late_after

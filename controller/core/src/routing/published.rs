@@ -16,10 +16,15 @@ use bellows_types::app::{AppKind, AppNames, Scale};
 
 /// Sends all apps to a new session. Agents without an ingress ignore them.
 pub fn send_all_apps(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId) {
-    let published = ctx.state.route_changes.published.iter().filter_map(|app| ctx.model.apps.get(app));
-    let apps = published.filter_map(|app| published_app(&ctx.view(), app)).collect();
-    let removed = ctx.model.removed.iter().map(|node| node.id).collect();
-    let changes = Arc::new(PublishedChanges { whole: true, apps, gone: Vec::new(), removed });
+    let all = ctx.state.route_changes.all_apps.take();
+    // They are as the other sessions know them. Changes of this step follow at its end.
+    let changes = all.unwrap_or_else(|| {
+        let statuses = ctx.state.route_changes.published.iter().filter_map(|app| ctx.state.apps.get(app));
+        let apps = statuses.filter_map(|status| status.published.clone()).collect();
+        let removed = ctx.model.removed.iter().map(|node| node.id).collect();
+        Arc::new(PublishedChanges { whole: true, apps, gone: Vec::new(), removed })
+    });
+    ctx.state.route_changes.all_apps = Some(changes.clone());
     ctx.effects.push(Effect::Entrances { node, session, fence: ctx.state.fence, changes });
 }
 
@@ -68,6 +73,7 @@ pub(super) fn send_changed_apps(ctx: &mut LeaderContext<'_>, candidates: &BTreeS
     if apps.is_empty() && gone.is_empty() && removed.is_empty() {
         return;
     }
+    ctx.state.route_changes.all_apps = None;
     let fence = ctx.state.fence;
     let changes = Arc::new(PublishedChanges { whole: false, apps, gone, removed });
     for (node, status) in ctx.state.nodes() {

@@ -79,8 +79,9 @@ pub struct ClassCache {
     clock: u64,
 }
 
-/// Leaves of all classes together: 2^22 of 64 bytes each are 256 MiB.
-const MAX_LEAVES: usize = 1 << 22;
+/// Leaves of all classes together: about 40 MiB, or 26 classes of 10,000 nodes. More would gain little, because heartbeats
+/// change all leaves within a second.
+const MAX_LEAVES: usize = 1 << 18;
 
 impl ClassCache {
     /// Drops the class of an app whose rules changed.

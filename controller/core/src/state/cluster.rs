@@ -3,6 +3,7 @@
 //! Replicas change only through `insert`, `change` and `remove`, which keep the sums of their apps and nodes up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bellows_types::{Reason, feature_level};
 use serde::Serialize;
@@ -65,6 +66,9 @@ pub struct ClusterState {
     /// Counter of the last replica id.
     pub last_replica: u64,
     pub node_names: NodeNames,
+    /// Nodes with the same capabilities share one set. It is 3 KiB, and placement reads it for each node.
+    #[serde(skip)]
+    capability_sets: BTreeSet<Arc<BTreeSet<String>>>,
     /// By node id. Each restore leaves a gap of some thousand ids.
     nodes: Vec<Option<Box<NodeStatus>>>,
     /// The ids in `nodes`, ascending.
@@ -152,6 +156,7 @@ impl ClusterState {
             has_quorum: true,
             last_replica: 0,
             node_names: NodeNames::default(),
+            capability_sets: BTreeSet::new(),
             nodes: Vec::new(),
             node_ids: Vec::new(),
             replicas: ReplicaStore::default(),
@@ -227,6 +232,16 @@ impl ClusterState {
         self.node_changed(id);
     }
 
+    /// Replaces the set by an equal one of another node, if there is one.
+    pub fn share_capabilities(&mut self, capabilities: &mut Arc<BTreeSet<String>>) {
+        if let Some(shared) = self.capability_sets.get(capabilities) {
+            *capabilities = shared.clone();
+        } else {
+            self.capability_sets.retain(|set| Arc::strong_count(set) > 1);
+            self.capability_sets.insert(capabilities.clone());
+        }
+    }
+
     /// Drops a node. Its replicas must have been removed before.
     pub fn remove_node(&mut self, id: NodeId) {
         if let Some(node) = self.nodes.get_mut(id.0 as usize) {
@@ -239,6 +254,7 @@ impl ClusterState {
     /// Call after a change of labels, scheduling state, liveness or session.
     pub fn node_changed(&mut self, id: NodeId) {
         self.route_changes.nodes_changed = true;
+        self.route_changes.changed_nodes.insert(id);
         self.node_rank_changed(id);
     }
 

@@ -182,6 +182,15 @@ pub struct RouteChanges {
     pub complete: bool,
     /// The state, liveness or session of a node has changed since notices were sent.
     pub nodes_changed: bool,
+    /// Those nodes.
+    pub changed_nodes: BTreeSet<NodeId>,
+    /// The addresses of the nodes that others check their links to.
+    pub link_ring: BTreeMap<NodeId, String>,
+    /// Nodes whose peers may differ from those in their last notice.
+    pub outdated_peers: BTreeSet<NodeId>,
+    /// All published apps, for new sessions. `None` after a change.
+    #[serde(skip)]
+    pub all_apps: Option<std::sync::Arc<PublishedChanges>>,
 }
 
 /// The ports that the agents' flags set.

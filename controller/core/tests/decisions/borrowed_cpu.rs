@@ -29,7 +29,8 @@ fn a_first_replica_borrows_cpu_unless_the_agent_is_too_old() {
     for (is_old, expected) in [(false, 1), (true, 0)] {
         let mut cluster = TestCluster::new(Default::default());
         cluster.join("n1", resources(1_000, 8_192), Default::default());
-        cluster.agents.entry(NODE).or_default().facts.capabilities.retain(|name| !is_old || name != RANKS);
+        std::sync::Arc::make_mut(&mut cluster.agents.entry(NODE).or_default().facts.capabilities)
+            .retain(|name| !is_old || name != RANKS);
         cluster.disconnect(NODE);
         cluster.request(apply(app("fixed", 2)));
         cluster.run(Millis(3_000));

@@ -436,7 +436,8 @@ fn a_lower_feature_level_refuses_standby() {
 #[test]
 fn standby_is_added_to_an_app_only_after_the_upgrade_of_its_agents() {
     let (mut cluster, web) = cluster_with(8, |bounds| bounds.standby.replicas = 0);
-    cluster.agents.get_mut(&NODE).expect("it has joined").facts.capabilities.remove("standby");
+    std::sync::Arc::make_mut(&mut cluster.agents.get_mut(&NODE).expect("it has joined").facts.capabilities)
+        .remove("standby");
     cluster.connect(NODE);
     cluster.run(Millis(1_000));
     cluster.request(apply(spec("web", |_| {})));
@@ -445,7 +446,7 @@ fn standby_is_added_to_an_app_only_after_the_upgrade_of_its_agents() {
     cluster.request(apply(spec("new", |_| {})));
     assert_eq!(cluster.core.model().apps.len(), 1, "no agent could run a new app");
 
-    cluster.agents.get_mut(&NODE).expect("it has joined").facts.capabilities = bellows_types::capability::all();
+    cluster.agents.get_mut(&NODE).expect("it has joined").facts.capabilities = bellows_types::capability::all().into();
     cluster.connect(NODE);
     cluster.run(Millis(1_000));
     cluster.request(apply(spec("web", |_| {})));

@@ -38,7 +38,8 @@ fn an_earlier_agent_reads_no_source_with_fields_that_it_would_drop() {
         let (mut cluster, app) = cluster_with(worker(polled(None), None));
         let downgrade = |cluster: &mut TestCluster, node| {
             cluster.disconnect(node);
-            cluster.agents.get_mut(&node).expect("it has joined").facts.capabilities.remove(capability);
+            std::sync::Arc::make_mut(&mut cluster.agents.get_mut(&node).expect("it has joined").facts.capabilities)
+                .remove(capability);
             cluster.connect(node);
             cluster.run(Millis(200));
         };

@@ -419,7 +419,7 @@ impl TestCluster {
             labels,
             version,
             ingress,
-            capabilities: bellows_types::capability::all(),
+            capabilities: bellows_types::capability::all().into(),
             ..NodeFacts::default()
         };
         let (name, start_takes) = (name.to_owned(), Millis(200));

@@ -12,7 +12,7 @@ use bellows_proto::node::VolumeOperation;
 use bellows_proto::operator::{NodeChanged, Volume, VolumeList};
 use bellows_types::Bytes;
 use bellows_types::volume::VolumeLabel;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::StreamExt;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Status;
