@@ -37,7 +37,7 @@ pub use group::settings_to_wire;
 pub(crate) use hello::AgentHello;
 pub(crate) use log::{change_alone_to_log, command_from_log, command_to_log};
 pub(crate) use routes::{
-    entrances_to_wire, notice_to_wire, routes_to_wire, subscription_from_wire, traffic_report_from_wire,
+    entrance_to_wire, notice_to_wire, routes_to_wire, subscription_from_wire, traffic_report_from_wire,
 };
 pub(crate) use scaling::assignment_to_wire;
 pub(crate) use snapshot::{model_from_log, model_to_log};

@@ -16,18 +16,7 @@ const MAX_APPS: usize = 100_000;
 /// Replicas in one message.
 const MAX_REPLICAS: usize = 20_000;
 
-pub(crate) fn entrances_to_wire(session: SessionId, fence: Fence, changes: &PublishedChanges) -> proto::Entrances {
-    proto::Entrances {
-        fence: Some(fence.into()),
-        session: session.0,
-        whole: changes.whole,
-        apps: changes.apps.iter().map(entrance_to_wire).collect(),
-        gone: changes.gone.iter().map(|app| app.0).collect(),
-        removed_nodes: changes.removed.iter().map(|node| node.0).collect(),
-    }
-}
-
-fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
+pub(crate) fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
     proto::Entrance {
         app: entrance.app.0,
         name: entrance.name.clone(),

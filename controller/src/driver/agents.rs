@@ -25,7 +25,7 @@ impl Driver {
             }
             AgentMessage::Alive { node, session, newcomer } => self.input(Input::Alive { node, session, newcomer }),
             AgentMessage::Report { node, session, report } => {
-                self.sessions.release_deferred(session);
+                self.sessions.release_apps(session);
                 self.input(Input::Report { node, session, report });
             }
             AgentMessage::Subscribe { node, session, apps, dropped } => {

@@ -15,7 +15,7 @@ use super::message::{ChangeResult, TaskOrder};
 use super::run::Driver;
 use super::state_size::can_grow;
 use super::view::event_to_wire;
-use crate::convert::{assignment_to_wire, command_to_log, entrances_to_wire, notice_to_wire};
+use crate::convert::{assignment_to_wire, command_to_log, notice_to_wire};
 use crate::identity::FOUNDER;
 
 impl Driver {
@@ -36,15 +36,7 @@ impl Driver {
             Effect::Probe { node, session, newcomer } => {
                 self.send(node, session, Body::Probe(proto::Probe { nonce: newcomer.0 }));
             }
-            Effect::Entrances { node, session, fence, changes } => {
-                let is_for_all = !changes.whole;
-                let build = move || Body::Entrances(entrances_to_wire(session, fence, &changes));
-                if is_for_all {
-                    self.sessions.send_paced(session, Box::new(build));
-                } else {
-                    self.send_with(node, session, build);
-                }
-            }
+            Effect::Entrances { node: _, session, fence, changes } => self.sessions.add_apps(session, fence, changes),
             Effect::Allowances { node, session, fence, version, allowances, bookings } => {
                 self.flush_orders(node, session);
                 let message =
@@ -204,11 +196,7 @@ impl Driver {
     }
 
     fn send(&mut self, node: NodeId, session: SessionId, body: Body) {
-        self.send_with(node, session, || body);
-    }
-
-    fn send_with(&mut self, node: NodeId, session: SessionId, build: impl FnOnce() -> Body + Send + 'static) {
-        if self.sessions.send_with(session, build).is_err() {
+        if self.sessions.send(session, body).is_err() {
             self.close_slow_session(node, session);
             self.inputs.push_back(Input::Disconnected { node, session });
         }

@@ -11,6 +11,7 @@
 
 mod access;
 mod agents;
+mod broadcast;
 mod effects;
 mod handle;
 mod inbox;
@@ -30,6 +31,6 @@ pub(crate) use handle::{Handle, KnownLeader};
 pub(crate) use inbox::AgentSender;
 pub(crate) use message::{AgentMessage, Query, TaskOrder};
 pub(crate) use metrics::Metrics;
-pub(crate) use outbox::{Outbox, OutboxClosed, outbox};
+pub(crate) use outbox::{Outbox, OutboxClosed, OutboxStream, outbox};
 pub(crate) use run::{DriverParts, start};
 pub(crate) use view::Gauges;

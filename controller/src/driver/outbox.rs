@@ -1,13 +1,19 @@
 //! Queue of messages to one agent. It is bounded: the session of an agent that does not read its messages is closed.
+//!
+//! It encodes the messages itself. tonic's encoder would keep a buffer of the size of the largest one for each agent,
+//! and would encode the list of all apps once for each.
 
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bellows_proto::node as wire;
+use bellows_types::{Fence, SessionId};
+use bytes::Bytes;
+use prost::Message as _;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::Stream;
-use tonic::Status;
 
 /// Queued messages for each agent. With `ORDERS_PER_MESSAGE` orders of about 300 bytes in each, the queue has 75 MiB in the worst case.
 const QUEUE_LENGTH: usize = 256;
@@ -15,8 +21,14 @@ const QUEUE_LENGTH: usize = 256;
 /// Keeps messages far below gRPC's limit of 4 MiB.
 pub(super) const ORDERS_PER_MESSAGE: usize = 1_000;
 
-/// Must stay small, because even an empty channel has room for 32 messages, and each agent has one.
-pub(super) type QueuedMessage = Box<dyn FnOnce() -> wire::to_agent::Body + Send>;
+/// Queued messages are sent together up to this size.
+const BATCH_BYTES: usize = 32 << 10;
+
+/// The number of `ToAgent.entrances`.
+const ENTRANCES_FIELD: u32 = 5;
+
+/// Appends an encoded `ToAgent`. It must stay small, because even an empty channel has room for 32, and each agent has one.
+type QueuedMessage = Box<dyn FnOnce(&mut Vec<u8>) + Send>;
 
 /// The driver's end of the queue.
 pub(crate) struct Outbox {
@@ -43,7 +55,7 @@ impl OutboxClosed {
     }
 }
 
-/// The connection's end of the queue.
+/// The connection's end of the queue: the body of a gRPC response, without its trailers.
 pub(crate) struct OutboxStream {
     queue: mpsc::Receiver<QueuedMessage>,
     closing: oneshot::Receiver<LastMessage>,
@@ -70,13 +82,22 @@ pub(crate) fn outbox() -> (Outbox, OutboxStream, OutboxClosed) {
 impl Outbox {
     /// Queues a message without waiting. If the connection is closed, the message is dropped: its handler reports the disconnect.
     pub(crate) fn send(&self, body: wire::to_agent::Body) -> Result<(), OutboxFull> {
-        self.send_with(Box::new(|| body))
+        self.push(encoder_of(body))
     }
 
-    /// Queues a message that the connection builds when it can send it. A large message for all agents thus does not block the driver,
-    /// and the queues do not hold a copy each.
-    pub(super) fn send_with(&self, build: QueuedMessage) -> Result<(), OutboxFull> {
-        match self.queue.try_send(build) {
+    /// Queues an `Entrances` message. `shared` has its other fields, encoded.
+    pub(super) fn send_apps(&self, session: SessionId, fence: Fence, shared: Bytes) -> Result<(), OutboxFull> {
+        self.push(Box::new(move |buffer| {
+            let own = wire::Entrances { fence: Some(fence.into()), session: session.0, ..Default::default() };
+            encode_key(ENTRANCES_FIELD, WireType::LengthDelimited, buffer);
+            encode_varint((own.encoded_len() + shared.len()) as u64, buffer);
+            own.encode_raw(buffer);
+            buffer.extend_from_slice(&shared);
+        }))
+    }
+
+    fn push(&self, message: QueuedMessage) -> Result<(), OutboxFull> {
+        match self.queue.try_send(message) {
             Err(mpsc::error::TrySendError::Full(_)) => Err(OutboxFull),
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
         }
@@ -98,14 +119,45 @@ impl Outbox {
     }
 }
 
-fn message(refusal: wire::Refusal) -> wire::ToAgent {
-    wire::ToAgent { body: Some(wire::to_agent::Body::Refusal(refusal)) }
+fn encoder_of(body: wire::to_agent::Body) -> QueuedMessage {
+    Box::new(move |buffer| {
+        buffer.reserve(body.encoded_len());
+        body.encode(buffer);
+    })
+}
+
+fn message(refusal: wire::Refusal) -> QueuedMessage {
+    encoder_of(wire::to_agent::Body::Refusal(refusal))
 }
 
 impl Stream for OutboxStream {
-    type Item = Result<wire::ToAgent, Status>;
+    type Item = Bytes;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        let mut batch = Vec::new();
+        while batch.len() < BATCH_BYTES {
+            match self.poll_message(context) {
+                Poll::Ready(Some(encode)) => append_frame(&mut batch, encode),
+                Poll::Ready(None) if batch.is_empty() => return Poll::Ready(None),
+                Poll::Pending if batch.is_empty() => return Poll::Pending,
+                Poll::Ready(None) | Poll::Pending => break,
+            }
+        }
+        Poll::Ready(Some(batch.into()))
+    }
+}
+
+/// In gRPC, a message follows a zero for "not compressed" and its length in four bytes.
+fn append_frame(batch: &mut Vec<u8>, encode: QueuedMessage) {
+    batch.extend([0; 5]);
+    let start = batch.len();
+    encode(batch);
+    let length = u32::try_from(batch.len() - start).expect("the cluster's state is far below 4 GiB");
+    batch[start - 4..start].copy_from_slice(&length.to_be_bytes());
+}
+
+impl OutboxStream {
+    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<QueuedMessage>> {
         if self.ended {
             return Poll::Ready(None);
         }
@@ -116,22 +168,22 @@ impl Stream for OutboxStream {
                 Ok(LastMessage { refusal, skip_queue: false }) => self.last = Some(refusal),
                 other => {
                     self.ended = true;
-                    return Poll::Ready(other.ok().map(|last| Ok(message(last.refusal))));
+                    return Poll::Ready(other.ok().map(|last| message(last.refusal)));
                 }
             }
         }
         match (self.queue.poll_recv(context), self.last.is_some()) {
-            (Poll::Ready(Some(build)), _) => Poll::Ready(Some(Ok(wire::ToAgent { body: Some(build()) }))),
+            (Poll::Ready(Some(message)), _) => Poll::Ready(Some(message)),
             (Poll::Ready(None), true) => {
                 self.ended = true;
-                Poll::Ready(self.last.take().map(|refusal| Ok(message(refusal))))
+                Poll::Ready(self.last.take().map(|refusal| message(refusal)))
             }
             // The outbox was dropped after `closing` was polled above, so its last message may have arrived since then.
             (Poll::Ready(None), false) => match Pin::new(&mut self.closing).poll(context) {
                 Poll::Pending => Poll::Pending,
                 Poll::Ready(last) => {
                     self.ended = true;
-                    Poll::Ready(last.ok().map(|last| Ok(message(last.refusal))))
+                    Poll::Ready(last.ok().map(|last| message(last.refusal)))
                 }
             },
             (Poll::Pending, _) => Poll::Pending,
@@ -141,60 +193,60 @@ impl Stream for OutboxStream {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use bytes::Buf as _;
     use tokio_stream::StreamExt as _;
+    use wire::to_agent::Body;
 
-    fn acknowledge() -> wire::to_agent::Body {
-        wire::to_agent::Body::Acknowledge(wire::Acknowledge::default())
+    use super::*;
+
+    fn acknowledge() -> Body {
+        Body::Acknowledge(wire::Acknowledge::default())
+    }
+
+    fn refusal(text: &str) -> wire::Refusal {
+        wire::Refusal { text: text.to_owned(), ..Default::default() }
+    }
+
+    /// Reads the stream to its end.
+    async fn received(mut stream: OutboxStream, closed: OutboxClosed) -> Vec<Body> {
+        let mut all = Vec::new();
+        while let Some(mut batch) = stream.next().await {
+            while batch.has_remaining() {
+                assert_eq!(batch.get_u8(), 0);
+                let length = batch.get_u32() as usize;
+                all.extend(wire::ToAgent::decode(batch.split_to(length)).expect("a message").body);
+            }
+        }
+        closed.closed().await;
+        all
     }
 
     #[tokio::test]
     async fn a_slow_agent_gets_the_reason_first() {
-        let (outbox, mut stream, closed) = outbox();
+        let (outbox, stream, closed) = outbox();
         for _ in 0..QUEUE_LENGTH {
             outbox.send(acknowledge()).expect("the queue has room");
         }
         assert!(outbox.send(acknowledge()).is_err());
-        outbox.close(wire::Refusal { text: "too slow".to_owned(), ..Default::default() });
-        let first = stream.next().await.expect("a message").expect("no error").body;
-        assert!(matches!(first, Some(wire::to_agent::Body::Refusal(refusal)) if refusal.text == "too slow"));
-        assert!(stream.next().await.is_none());
-        closed.closed().await;
+        outbox.close(refusal("too slow"));
+        assert_eq!(received(stream, closed).await, [Body::Refusal(refusal("too slow"))]);
     }
 
     #[tokio::test]
-    async fn queued_orders_arrive_before_the_last_message() {
-        let (outbox, mut stream, closed) = outbox();
+    async fn queued_messages_arrive_before_the_last_one() {
+        let (outbox, stream, closed) = outbox();
+        let (apps, fence) = (wire::Entrances { gone: (0..20_000).collect(), ..Default::default() }, Fence::default());
+        outbox.send_apps(SessionId(7), fence, apps.encode_to_vec().into()).expect("the queue has room");
         outbox.send(acknowledge()).expect("the queue has room");
-        outbox.send(acknowledge()).expect("the queue has room");
-        outbox.close_after_queue(wire::Refusal { text: "removed".to_owned(), ..Default::default() });
-        let mut received = Vec::new();
-        while let Some(message) = stream.next().await {
-            received.push(message.expect("no error").body.expect("a body"));
-        }
-        assert_eq!(received[..2], [acknowledge(), acknowledge()]);
-        assert!(matches!(&received[2..], [wire::to_agent::Body::Refusal(refusal)] if refusal.text == "removed"));
-        closed.closed().await;
-    }
-
-    #[tokio::test]
-    async fn a_message_is_built_when_the_connection_reads_it() {
-        let (outbox, mut stream, _closed) = outbox();
-        let (built, mut was_built) = oneshot::channel();
-        let build = move || {
-            built.send(()).expect("the test waits");
-            acknowledge()
-        };
-        outbox.send_with(Box::new(build)).expect("the queue has room");
-        assert!(was_built.try_recv().is_err());
-        assert_eq!(stream.next().await.expect("a message").expect("no error").body, Some(acknowledge()));
+        outbox.close_after_queue(refusal("removed"));
+        let apps = Body::Entrances(wire::Entrances { session: 7, fence: Some(fence.into()), ..apps });
+        assert_eq!(received(stream, closed).await, [apps, acknowledge(), Body::Refusal(refusal("removed"))]);
     }
 
     #[tokio::test]
     async fn a_dropped_outbox_ends_the_stream() {
-        let (outbox, mut stream, closed) = outbox();
+        let (outbox, stream, closed) = outbox();
         drop(outbox);
-        assert!(stream.next().await.is_none());
-        closed.closed().await;
+        assert_eq!(received(stream, closed).await, []);
     }
 }

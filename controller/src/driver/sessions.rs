@@ -1,28 +1,21 @@
 //! Open sessions of agents. Orders and routes of one iteration are collected and sent together.
-//!
-//! A change of an app goes to all nodes. Sent at once, 10,000 such messages would delay every order by some tenths of a
-//! second. So only a few are sent in each tick, and the others with the next message to or from their node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bellows_core::model::Model;
-use bellows_core::state::routes::RouteUpdate;
+use bellows_core::state::routes::{PublishedChanges, RouteUpdate};
 use bellows_proto::node as proto;
 use bellows_types::{
     Allowance, AppId, AppSpec, Fence, NodeId, Order, OrderAction, RevisionNumber, SessionId, SpecDigest,
 };
 use proto::to_agent::Body;
 
-use super::outbox::{ORDERS_PER_MESSAGE, Outbox, OutboxFull, QueuedMessage};
+use super::broadcast::Broadcast;
+use super::outbox::{ORDERS_PER_MESSAGE, Outbox, OutboxFull};
 use crate::auth::Authority;
 use crate::convert::routes_to_wire;
 use crate::identity::MemberIdentity;
-
-/// Messages for all nodes that are sent in one tick. They keep the agents' connections busy for about 10 ms.
-const PACED_PER_TICK: usize = 256;
-/// A session's deferred messages are sent when there are this many, so that they fit into its outbox.
-const MAX_DEFERRED: usize = 64;
 
 struct Session {
     node: NodeId,
@@ -31,8 +24,8 @@ struct Session {
     sent_specs: BTreeSet<SpecDigest>,
     /// Apps for which it has a proof. `None`: it keeps no proofs.
     proven: Option<BTreeSet<AppId>>,
-    /// They precede every other message.
-    deferred: Vec<QueuedMessage>,
+    /// The encoded list of all apps, until it is sent.
+    all_apps: Option<bytes::Bytes>,
     orders: Vec<Order>,
     routes: Vec<RouteUpdate>,
     fence: Fence,
@@ -43,10 +36,9 @@ pub(super) struct Sessions {
     open: BTreeMap<SessionId, Session>,
     /// Sessions with messages to send at the end of this iteration.
     pending: BTreeSet<SessionId>,
-    /// Sessions whose deferred messages wait for their turn.
-    deferring: BTreeSet<SessionId>,
-    /// How many more sessions get theirs in this tick.
-    turns_left: usize,
+    broadcast: Broadcast,
+    /// Of the apps that are sent.
+    fence: Fence,
 }
 
 /// Identifies a spec in the model.
@@ -58,8 +50,8 @@ impl Sessions {
             identity,
             open: BTreeMap::new(),
             pending: BTreeSet::new(),
-            deferring: BTreeSet::new(),
-            turns_left: PACED_PER_TICK,
+            broadcast: Broadcast::default(),
+            fence: Fence::default(),
         }
     }
 
@@ -75,7 +67,7 @@ impl Sessions {
             outbox,
             sent_specs: BTreeSet::new(),
             proven: None,
-            deferred: Vec::new(),
+            all_apps: None,
             orders: Vec::new(),
             routes: Vec::new(),
             fence: Fence::default(),
@@ -92,36 +84,42 @@ impl Sessions {
     }
 
     /// Sends a message at once. Does nothing if the session has ended.
-    pub(super) fn send_with(
-        &mut self,
-        id: SessionId,
-        build: impl FnOnce() -> Body + Send + 'static,
-    ) -> Result<(), OutboxFull> {
+    pub(super) fn send(&mut self, id: SessionId, body: Body) -> Result<(), OutboxFull> {
+        self.send_apps(id)?;
+        self.open.get(&id).map_or(Ok(()), |session| session.outbox.send(body))
+    }
+
+    /// Sends the apps at the end of this iteration. In a large cluster, changes can take until the node's next heartbeat.
+    pub(super) fn add_apps(&mut self, id: SessionId, fence: Fence, apps: Arc<PublishedChanges>) {
+        self.fence = fence;
+        if !apps.whole {
+            return self.broadcast.add(id, apps);
+        }
+        if let Some(session) = self.open.get_mut(&id) {
+            session.all_apps = Some(self.broadcast.all_apps(id, apps));
+            self.pending.insert(id);
+        }
+    }
+
+    /// Sends the changes of apps that a session lacks at the end of this iteration.
+    pub(super) fn release_apps(&mut self, id: SessionId) {
+        if self.broadcast.is_waiting(id) {
+            self.pending.insert(id);
+        }
+    }
+
+    /// Sends what the session lacks of the apps. That precedes every other message.
+    fn send_apps(&mut self, id: SessionId) -> Result<(), OutboxFull> {
+        let changes = self.broadcast.take(id);
         let Some(session) = self.open.get_mut(&id) else { return Ok(()) };
-        session.send_deferred()?;
-        session.outbox.send_with(Box::new(build))
-    }
-
-    /// Sends a message that all nodes get: at the end of this iteration, or in a large cluster within a heartbeat.
-    pub(super) fn send_paced(&mut self, id: SessionId, message: QueuedMessage) {
-        let Some(session) = self.open.get_mut(&id) else { return };
-        session.deferred.push(message);
-        if session.deferred.len() >= MAX_DEFERRED {
-            self.pending.insert(id);
-        } else {
-            self.deferring.insert(id);
+        for shared in session.all_apps.take().into_iter().chain(changes) {
+            session.outbox.send_apps(id, self.fence, shared)?;
         }
-    }
-
-    /// Sends the deferred messages of a session at the end of this iteration.
-    pub(super) fn release_deferred(&mut self, id: SessionId) {
-        if self.deferring.remove(&id) {
-            self.pending.insert(id);
-        }
+        Ok(())
     }
 
     pub(super) fn tick(&mut self) {
-        self.turns_left = PACED_PER_TICK;
+        self.broadcast.tick();
     }
 
     pub(super) fn add_orders(&mut self, id: SessionId, fence: Fence, orders: Vec<Order>) {
@@ -163,14 +161,11 @@ impl Sessions {
     /// Sends the collected orders and routes. Returns the number of orders, and the sessions whose outbox is full.
     pub(super) fn flush(&mut self, model: &Model) -> (u64, Vec<(NodeId, SessionId)>) {
         let (mut sent, mut slow) = (0, Vec::new());
-        // Their turn is last, so that the connections send the orders first.
-        let turns: Vec<_> = std::iter::from_fn(|| self.deferring.pop_first()).take(self.turns_left).collect();
-        self.turns_left -= turns.len();
-        for id in std::mem::take(&mut self.pending).into_iter().chain(turns) {
-            let Some(session) = self.open.get_mut(&id) else { continue };
-            sent += session.orders.len() as u64;
-            if session.flush(id, model, &self.identity.authority).is_err() {
-                slow.push((session.node, id));
+        // The turns are last, so that the connections send the orders first.
+        for id in std::mem::take(&mut self.pending).into_iter().chain(self.broadcast.next_turns()) {
+            match self.flush_session(id, model) {
+                Ok(orders) => sent += orders,
+                Err(OutboxFull) => slow.extend(self.open.get(&id).map(|session| (session.node, id))),
             }
         }
         (sent, slow)
@@ -178,17 +173,28 @@ impl Sessions {
 
     /// Sends the collected orders of one session now, so that the next message does not overtake them.
     pub(super) fn flush_orders(&mut self, id: SessionId, model: &Model) -> Result<u64, OutboxFull> {
-        let Some(session) = self.open.get_mut(&id).filter(|session| !session.orders.is_empty()) else { return Ok(0) };
+        if self.has_orders(id) { self.flush_session(id, model) } else { Ok(0) }
+    }
+
+    fn has_orders(&self, id: SessionId) -> bool {
+        self.open.get(&id).is_some_and(|session| !session.orders.is_empty())
+    }
+
+    /// Returns the number of orders.
+    fn flush_session(&mut self, id: SessionId, model: &Model) -> Result<u64, OutboxFull> {
+        self.send_apps(id)?;
+        let Some(session) = self.open.get_mut(&id) else { return Ok(0) };
         let sent = session.orders.len() as u64;
         session.flush(id, model, &self.identity.authority).map(|()| sent)
     }
 
     /// Ends a session with a reason. The collected orders are sent first.
     pub(super) fn close(&mut self, id: SessionId, text: String, retry: bool, model: &Model) {
-        let Some(mut session) = self.open.remove(&id) else { return };
+        let has_sent_orders = self.flush_orders(id, model).is_ok_and(|orders| orders > 0);
+        self.broadcast.forget(id);
+        let Some(session) = self.open.remove(&id) else { return };
         let refusal = proto::Refusal { text, retry, leader_address: String::new() };
-        let has_orders = !session.orders.is_empty();
-        match has_orders && session.flush(id, model, &self.identity.authority).is_ok() {
+        match has_sent_orders {
             true => session.outbox.close_after_queue(refusal),
             false => session.outbox.close(refusal),
         }
@@ -197,16 +203,12 @@ impl Sessions {
     /// Removes a session whose connection has ended.
     pub(super) fn remove(&mut self, id: SessionId) {
         self.open.remove(&id);
+        self.broadcast.forget(id);
     }
 }
 
 impl Session {
-    fn send_deferred(&mut self) -> Result<(), OutboxFull> {
-        std::mem::take(&mut self.deferred).into_iter().try_for_each(|message| self.outbox.send_with(message))
-    }
-
     fn flush(&mut self, id: SessionId, model: &Model, authority: &Authority) -> Result<(), OutboxFull> {
-        self.send_deferred()?;
         let orders = std::mem::take(&mut self.orders);
         for orders in orders.chunks(ORDERS_PER_MESSAGE) {
             let batch = proto::OrderBatch {

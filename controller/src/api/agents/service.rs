@@ -81,7 +81,7 @@ impl Nodes for NodeService {
             return Ok(Response::new(Box::pin(tokio_stream::once(Ok(wire::ToAgent { body })))));
         }
         let connection = connection_of(request.extensions())?.clone();
-        Ok(Response::new(session::serve(self.0.clone(), connection, node, request.into_inner())))
+        Ok(super::router::with_encoded_body(session::serve(self.0.clone(), connection, node, request.into_inner())))
     }
 
     type CallsStream = ResponseStream<wire::Call>;

@@ -20,9 +20,9 @@ use wire::from_agent::Body;
 use super::join::{check_name, check_protocol};
 use crate::auth::CallerConnection;
 use crate::convert::{AgentHello, subscription_from_wire, traffic_report_from_wire};
-use crate::driver::{AgentMessage, AgentSender, Outbox, OutboxClosed, outbox};
+use crate::driver::{AgentMessage, AgentSender, Outbox, OutboxClosed, OutboxStream, outbox};
 use crate::services::Services;
-use crate::status::{ResponseStream, stopping};
+use crate::status::stopping;
 
 /// Time limit for the agent's first message.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,7 +35,7 @@ pub(crate) fn serve(
     connection: Arc<CallerConnection>,
     node: NodeId,
     stream: Streaming<wire::FromAgent>,
-) -> ResponseStream<wire::ToAgent> {
+) -> OutboxStream {
     let (outbox, messages, closed) = outbox();
     tokio::spawn(async move {
         if let Err(status) = run(&services, node, stream, outbox, closed).await {
@@ -43,7 +43,7 @@ pub(crate) fn serve(
         }
         connection.session_ended.notify_waiters();
     });
-    Box::pin(messages)
+    messages
 }
 
 async fn run(
