@@ -7,7 +7,7 @@ use bellows_core::view::standby::StandbyRow;
 use bellows_core::view::trouble::TroubleKind;
 use bellows_core::view::usage::AppUsage;
 use bellows_types::{AppId, Bytes, CpuMilli, Timestamp};
-use prometheus::proto::{Bucket, Histogram, Metric, MetricType};
+use prometheus::proto::{Bucket, Histogram, Metric};
 
 use super::families::{Families, Labels};
 use crate::telemetry::responses::ResponseCounts;
@@ -180,9 +180,8 @@ impl Families {
         histogram.set_sample_count(counts.count());
         histogram.set_sample_sum(counts.latency_sum_us as f64 / 1e6);
         metric.set_histogram(histogram);
-        self.push(
+        self.add_histogram(
             ("app_request_duration_seconds", "Time to the response's header, including the time in the queue."),
-            MetricType::HISTOGRAM,
             labels,
             metric,
         );

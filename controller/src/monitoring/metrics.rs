@@ -7,11 +7,10 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bellows_core::{Core, invariants};
 use bellows_dashboard::read_rows;
-use prometheus::TextEncoder;
-use prometheus::proto::MetricFamily;
 use tonic::Status;
 
 use super::MonitoringState;
+use super::families::Families;
 use crate::driver::{Gauges, Metrics, Query};
 
 /// The invariants are checked at most this often. With 100,000 replicas, a check takes about 0.1 s in all.
@@ -22,20 +21,17 @@ pub(super) async fn metrics(State(state): State<MonitoringState>) -> Response {
         Ok(families) => families,
         Err(status) => return (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response(),
     };
-    // 10,000 nodes have 100,000 series.
-    match bellows_registry::blocking(move || TextEncoder::new().encode_to_string(&families)).await {
+    match families.into_text(state.metrics.registry.gather()) {
         Ok(text) => ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
 }
 
-async fn gather(state: &MonitoringState) -> Result<Vec<MetricFamily>, Status> {
+async fn gather(state: &MonitoringState) -> Result<Families, Status> {
     check_invariants(state).await?;
     let gauges = state.services.driver.query(Query::Gauges).await?;
     set(&state.metrics.metrics, &gauges);
-    let mut families = state.metrics.registry.gather();
-    families.extend(super::object_metrics::gather(state, &gauges).await?);
-    Ok(families)
+    super::object_metrics::gather(state, &gauges).await
 }
 
 /// Updates the number of violations, unless that was done a moment ago.

@@ -20,7 +20,6 @@ use bellows_dashboard::read_rows;
 use bellows_proto::operator::App;
 use bellows_types::Resources;
 use bellows_types::app::CertificateSource;
-use prometheus::proto::MetricFamily;
 use serde_json::{Value, json};
 use tonic::Status;
 
@@ -83,7 +82,7 @@ fn count_replicas(apps: &[App]) -> [(&'static str, u64); 7] {
     ]
 }
 
-pub(super) async fn gather(state: &MonitoringState, gauges: &Gauges) -> Result<Vec<MetricFamily>, Status> {
+pub(super) async fn gather(state: &MonitoringState, gauges: &Gauges) -> Result<Families, Status> {
     let (services, mut families) = (&state.services, Families::default());
     // A leader without a quorum may be cut off from the nodes too, and would report them as lost.
     if gauges.leading
@@ -99,7 +98,7 @@ pub(super) async fn gather(state: &MonitoringState, gauges: &Gauges) -> Result<V
     for (name, end) in [("authority", authority), ("dashboard", (state.certificate_end)())] {
         end.into_iter().for_each(|end| families.add_certificate(&[("certificate", name)], end));
     }
-    Ok(families.into_list())
+    Ok(families)
 }
 
 impl Families {
