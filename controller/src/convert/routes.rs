@@ -1,9 +1,7 @@
 //! Routes for the nodes' ingresses, and the traffic that these report.
 
 use bellows_core::input::{AppTraffic, TrafficReport};
-use bellows_core::state::routes::{
-    NodeNotice, PublishedApp, PublishedChanges, PublishedFallback, RouteReplica, RouteUpdate,
-};
+use bellows_core::state::routes::{NodeNotice, PublishedApp, PublishedFallback, RouteReplica, RouteUpdate};
 use bellows_proto::{node as proto, types};
 use bellows_types::app::FallbackReplica;
 use bellows_types::wire::{check_count, convert_each, convert_required, truncated};

@@ -8,7 +8,7 @@ use bellows_agent::{ControllerDirectory, LeaderFinder};
 use bellows_client::{mutual_tls, with_scheme};
 use bellows_proto::node::from_agent::Body;
 use bellows_proto::node::nodes_client::NodesClient;
-use bellows_proto::node::{self as wire, FromAgent, ToAgent, to_agent};
+use bellows_proto::node::{self as wire, ToAgent, to_agent};
 use bellows_proto::types::Resources;
 use bellows_types::wire::{convert_all, convert_required};
 use bellows_types::{AgentReport, Fence, Millis, Order, OrderAction, SessionId, capability};
@@ -16,7 +16,6 @@ use rand::seq::SliceRandom;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::{Channel, ClientTlsConfig};
 
@@ -153,11 +152,9 @@ impl SimulatedAgent {
             leadership: self.greeting.leadership,
             ..Default::default()
         };
-        // Boxed, because even an empty channel has room for 32 messages.
         let (sender, outbound) = mpsc::channel(8);
         sender.send(Box::new(Body::Open(open))).await?;
-        let outbound = ReceiverStream::new(outbound).map(|body| FromAgent { body: Some(*body) });
-        let mut inbound = NodesClient::new(channel).session(outbound).await?.into_inner();
+        let mut inbound = super::stream::open_session(channel, outbound).await?;
         self.greeting = match inbound.message().await?.and_then(|message| message.body) {
             Some(to_agent::Body::Greeting(greeting)) => greeting,
             Some(to_agent::Body::Refusal(refusal)) => return Ok(Err(refusal)),

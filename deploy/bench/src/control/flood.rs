@@ -10,7 +10,7 @@ use bellows_cli::requests;
 use bellows_client::{endpoint, mutual_tls};
 use bellows_proto::access::CreateAccountRequest;
 use bellows_proto::operator::operator_client::OperatorClient;
-use bellows_proto::operator::{ListAppsRequest, RemoveAppRequest, ScaleRequest};
+use bellows_proto::operator::{ListAppsRequest, ScaleRequest};
 use bellows_proto::types::Account;
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -40,11 +40,6 @@ pub(super) async fn measure(admin: &mut Connection, leader: &str, length: Durati
         let mut flood = start_flood(&loud, &answered);
         sample(&mut quiet, length / ROUNDS, &mut flooded).await?;
         flood.shutdown().await;
-    }
-    // Replicas without a node would be planned again for each agent that joins later.
-    for tenant in ["loud", "quiet"] {
-        let request = RemoveAppRequest { tenant: tenant.to_owned(), app: "register".to_owned(), ..Default::default() };
-        admin.call(async |client| client.remove_app(request.clone()).await).await?;
     }
     let rows =
         ["read", "write"].into_iter().zip(alone).zip(flooded).map(|((kind, mut alone), mut flooded)| {

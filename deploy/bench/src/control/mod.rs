@@ -8,6 +8,7 @@ mod flood;
 pub mod load;
 mod node;
 mod phases;
+mod stream;
 pub mod worker;
 
 use std::time::{Duration, Instant};
@@ -66,12 +67,11 @@ pub struct Arguments {
 
 pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Failure> {
     let folder = environment::folder()?;
+    let rest = Duration::from_millis(arguments.rest);
+    let flood = measure_flood(rest.min(MAX_FLOOD), globals).await?;
+
     let mut group = ControllerGroup::start(folder.path(), globals).await?;
     let (leader, first_term) = (healthy_leader(&mut group.connection).await?, group.term().await?);
-    let rest = Duration::from_millis(arguments.rest);
-    // Without agents, whose heartbeats would hide a small delay.
-    let flood = flood::measure(&mut group.connection, &leader.address, rest.min(MAX_FLOOD)).await?;
-
     let mut fleet = AgentFleet::default();
     fleet.grow(&mut group, arguments.agents).await?;
     let mut rows = vec![start_replicas(&mut group, arguments.apps, arguments.replicas).await?];
@@ -101,6 +101,15 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
     rows.push(nodes.at_least((fleet.len() - 1).into()));
     drop(fleet);
     group.end().await.map(|()| [rows, flood].concat())
+}
+
+/// Uses a cluster of its own, without agents, whose heartbeats would hide a small delay.
+async fn measure_flood(length: Duration, globals: &Globals) -> Result<Vec<Row>, Failure> {
+    let folder = environment::folder()?;
+    let mut group = ControllerGroup::start(folder.path(), globals).await?;
+    let leader = healthy_leader(&mut group.connection).await?;
+    let rows = flood::measure(&mut group.connection, &leader.address, length).await?;
+    group.end().await.map(|()| rows)
 }
 
 /// Divides the replicas among the apps `app-0`, `app-1` and so on, and waits until all run.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bellows_types::report::{NodeUsage, ReportPacker, Termination};
+use bellows_types::report::{InventorySummary, NodeUsage, ReplicaReadings, ReportPacker, Termination};
 use bellows_types::{
     Activity, AgentReport, Bytes, CpuMilli, ExitStatus, Fence, LastOrder, Lifecycle, Millis, Order, OrderAction,
     OrderSequence, ReplicaId, ReplicaReport, Resources, SessionId, Timestamp,
@@ -15,6 +15,8 @@ const RESERVED: Resources = Resources { cpu: CpuMilli(100), memory: Bytes(64 << 
 pub(super) struct SimulatedNode {
     replicas: BTreeMap<ReplicaId, ReplicaReport>,
     packer: ReportPacker,
+    /// Of the last heartbeat, while only readings have changed since. These are then newer than those in `replicas`.
+    summary: Option<InventorySummary>,
     acknowledged: OrderSequence,
     pub(super) allowances_version: u64,
 }
@@ -26,6 +28,7 @@ impl SimulatedNode {
 
     /// Begins a session, and returns the inventory for its hello.
     pub(super) fn begin_session(&mut self) -> Vec<ReplicaReport> {
+        self.drop_summary();
         let mut inventory: Vec<_> = self.replicas.values().cloned().collect();
         self.packer = ReportPacker::new(&mut inventory);
         self.acknowledged = OrderSequence(0);
@@ -34,11 +37,13 @@ impl SimulatedNode {
     }
 
     pub(super) fn request_inventory(&mut self) {
+        self.drop_summary();
         self.packer.request_inventory();
     }
 
     /// Carries out the orders, and returns the report about them.
     pub(super) fn obey(&mut self, fence: Fence, session: SessionId, orders: Vec<Order>) -> AgentReport {
+        self.drop_summary();
         let mut changed = BTreeMap::new();
         for order in orders {
             self.acknowledged = order.sequence;
@@ -62,21 +67,29 @@ impl SimulatedNode {
         self.report(None, changed.into_values().collect())
     }
 
-    /// `elapsed` is the time since the last one. Each replica is busy in a tenth of the heartbeats.
+    /// `elapsed` is the time since the last one.
     pub(super) fn heartbeat(&mut self, elapsed: Millis) -> AgentReport {
-        let mut used = Resources::default();
-        for replica in self.replicas.values_mut() {
-            let draw: u64 = rand::random();
-            replica.uptime = replica.uptime + elapsed;
-            replica.used = Resources { cpu: CpuMilli(draw % 80), memory: Bytes((24 << 20) + (draw >> 8) % (16 << 20)) };
-            replica.activity = match replica.activity {
-                _ if (draw >> 40).is_multiple_of(10) && !replica.parked => Activity::Busy { requests: 0 },
-                Activity::Idle { duration } => Activity::Idle { duration: duration + elapsed },
-                Activity::Busy { .. } => Activity::default(),
-            };
-            used += replica.used;
+        // Building and comparing all reports would be a third of a simulated agent's work.
+        let Some(summary) = &mut self.summary else {
+            let used = self.replicas.values().fold(Resources::default(), |sum, replica| sum + replica.used);
+            let report = self
+                .report(Some(NodeUsage { used, ..NodeUsage::default() }), self.replicas.values().cloned().collect());
+            self.summary = report.summary.clone().filter(|_| report.replicas.is_empty());
+            return report;
+        };
+        summary.readings.iter_mut().for_each(|readings| advance(readings, elapsed));
+        let used = summary.readings.iter().fold(Resources::default(), |sum, readings| sum + readings.used);
+        AgentReport {
+            usage: Some(NodeUsage { used, ..NodeUsage::default() }),
+            summary: Some(summary.clone()),
+            ..self.report(None, Vec::new())
         }
-        self.report(Some(NodeUsage { used, ..NodeUsage::default() }), self.replicas.values().cloned().collect())
+    }
+
+    fn drop_summary(&mut self) {
+        for (replica, readings) in self.replicas.values_mut().zip(self.summary.take().unwrap_or_default().readings) {
+            (replica.uptime, replica.activity, replica.used) = (readings.uptime, readings.activity, readings.used);
+        }
     }
 
     pub(super) fn report(&mut self, usage: Option<NodeUsage>, replicas: Vec<ReplicaReport>) -> AgentReport {
@@ -85,6 +98,18 @@ impl SimulatedNode {
         self.packer.pack(&mut report);
         report
     }
+}
+
+/// A replica is busy in a tenth of the heartbeats.
+fn advance(readings: &mut ReplicaReadings, elapsed: Millis) {
+    let draw: u64 = rand::random();
+    readings.uptime = readings.uptime + elapsed;
+    readings.used = Resources { cpu: CpuMilli(draw % 80), memory: Bytes((24 << 20) + (draw >> 8) % (16 << 20)) };
+    readings.activity = match readings.activity {
+        _ if (draw >> 40).is_multiple_of(10) => Activity::Busy { requests: 0 },
+        Activity::Idle { duration } => Activity::Idle { duration: duration + elapsed },
+        Activity::Busy { .. } => Activity::default(),
+    };
 }
 
 fn started(order: &Order) -> Option<ReplicaReport> {
