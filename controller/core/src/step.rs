@@ -321,6 +321,7 @@ fn removed_volumes(model: &Model, change: &Change) -> Vec<(String, VolumeRecord)
 fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
     match input {
         Input::Tick => {
+            ctx.state.to_plan.append(&mut ctx.state.to_plan_at_tick);
             autoscale::callers::update(ctx);
             autoscale::evaluate::mark_all(ctx);
             autoscale::readers::assign(ctx);

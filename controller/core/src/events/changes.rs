@@ -338,9 +338,11 @@ pub fn discard(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
 
 /// A node joined, changed or left.
 pub fn node_changed(ctx: &mut LeaderContext<'_>, node: NodeId) {
+    ctx.state.draining.remove(&node);
     let Some(state) = ctx.model.nodes.get(&node).map(|declared| declared.state) else {
         return node_removed(ctx, node);
     };
+    ctx.state.draining.extend(matches!(state, NodeState::Draining { .. }).then_some(node));
     if ctx.state.node(node).is_none() {
         ctx.state.unknown_nodes.remove(&node);
         liveness::add_node(ctx, node);

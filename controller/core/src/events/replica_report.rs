@@ -83,9 +83,7 @@ struct Transition {
 pub fn unchanged(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, readings: &ReplicaReadings) {
     let before = ctx.state.replicas.at(slot);
     let is_loading = is_loading(&ctx.view(), before, before.observed.attempt, readings);
-    if is_idle(before.observed.activity) != is_idle(readings.activity) {
-        ctx.state.to_plan.insert(before.app);
-    }
+    note_activity(ctx, slot, readings.activity);
     let now = ctx.now;
     ctx.state.change(slot, |replica| {
         replica.observed.is_loading = is_loading;
@@ -94,12 +92,20 @@ pub fn unchanged(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, readings: &Repl
     standby::unchanged(ctx, slot);
 }
 
-fn is_idle(activity: Activity) -> bool {
-    matches!(activity, Activity::Idle { .. })
+/// Plans the app if the replica has become idle or busy. A large app has many of these in each tick, so that happens at
+/// once only for a replica that waits for it.
+fn note_activity(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, activity: Activity) {
+    let is_idle = |activity| matches!(activity, Activity::Idle { .. });
+    let before = ctx.state.replicas.at(slot);
+    if is_idle(before.observed.activity) != is_idle(activity) {
+        let is_waiting = before.retirement.is_some() || before.is_standby();
+        if is_waiting { &mut ctx.state.to_plan } else { &mut ctx.state.to_plan_at_tick }.insert(before.app);
+    }
 }
 
 fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaReport) {
     note_warnings(ctx, slot, &report.warnings);
+    note_activity(ctx, slot, report.activity);
     let before = ctx.state.replicas.at(slot);
     let (app, observed) = (before.app, &before.observed);
     let advanced = report.attempt > observed.attempt;
@@ -116,7 +122,6 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaRe
     let lost_process =
         (report.oom_kills > if advanced { 0 } else { observed.failures().oom_kills }).then_some(before.id);
     let parking = before.retirement.as_ref().is_some_and(|one| one.stage == RetirementStage::Parking);
-    let idle_changed = is_idle(observed.activity) != is_idle(report.activity);
     // A parked worker that stays busy waits only for its requests.
     let has_lost_requests = report.parked
         && report.activity == Activity::Busy { requests: 0 }
@@ -153,7 +158,7 @@ fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaRe
     standby::update(ctx, slot, report, obeyed);
     resume_stop_for_room(ctx, slot, report);
     // A trial replica changes no count when it becomes ready.
-    if parking && parked || has_lost_requests || idle_changed || transition.ready.is_some() {
+    if parking && parked || has_lost_requests || transition.ready.is_some() {
         ctx.state.to_plan.insert(app);
     }
     if let Some(id) = lost_process {

@@ -19,6 +19,10 @@ impl Checker<'_> {
         self.check_capacity(id, status, &replicas);
         let actual = replicas.iter().map(|replica| &replica.id);
         self.require_same(status.replicas.keys(), actual, 4, format_args!("{id} lists"));
+        let is_draining = crate::plan::retire::drain_deadline(&self.view, id).is_some();
+        self.require(state.draining.contains(&id) == is_draining, 4, || {
+            format!("the draining nodes are wrong about {id}")
+        });
         let live = status.live_session().is_some();
         self.require(status.liveness != Liveness::Up || live, 9, || format!("{id} is up without a live session"));
         for Allowance { app, id: replica, .. } in status.allowances.values().map(|granted| granted.allowance) {

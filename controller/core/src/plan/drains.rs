@@ -14,7 +14,7 @@ pub fn enforce_deadlines(ctx: &mut LeaderContext<'_>, app: AppId) {
     let view = ctx.view();
     let is_drained = view.state.apps.get(&app).is_some_and(|status| {
         (status.counts.leaving() > 0 || status.has_discarded)
-            && status.per_node.keys().any(|node| drain_deadline(&view, *node).is_some())
+            && view.state.draining.iter().any(|node| status.per_node.contains_key(node))
     });
     if stays || !is_drained {
         return;

@@ -77,6 +77,10 @@ pub struct ClusterState {
     pub apps: BTreeMap<AppId, AppStatus>,
     /// Apps to plan in this step.
     pub to_plan: BTreeSet<AppId>,
+    /// Apps to plan at the next tick, because their changes come with every heartbeat and are not urgent.
+    pub to_plan_at_tick: BTreeSet<AppId>,
+    /// The nodes that the declared state drains.
+    pub draining: BTreeSet<NodeId>,
     /// Apps whose demand changed in this step.
     pub to_scale: BTreeSet<AppId>,
     /// Nodes whose ingress has a new session and did not send its counts yet.
@@ -162,6 +166,8 @@ impl ClusterState {
             replicas: ReplicaStore::default(),
             apps: BTreeMap::new(),
             to_plan: BTreeSet::new(),
+            to_plan_at_tick: BTreeSet::new(),
+            draining: BTreeSet::new(),
             to_scale: BTreeSet::new(),
             awaiting_counts: BTreeSet::new(),
             allowance_changes: BTreeSet::new(),
