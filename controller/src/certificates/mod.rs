@@ -8,5 +8,5 @@ mod pem;
 mod transport;
 
 pub(crate) use acme::run_acme_step;
-pub(crate) use hub::{CertificateHub, HeldCertificates};
+pub(crate) use hub::{CertificateHub, HeldCertificates, Publication};
 pub(crate) use pem::{read_certificate, read_secrets};

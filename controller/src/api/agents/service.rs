@@ -10,7 +10,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use wire::nodes_server::Nodes;
 
-use super::{join, renewal, session};
+use super::{certificates, join, renewal, session};
 use crate::api::gate::find_leader;
 use crate::auth::{AuditNotes, connection_of, node_of};
 use crate::group::GroupService;
@@ -133,7 +133,8 @@ impl Nodes for NodeService {
         &self,
         request: Request<Streaming<wire::CertificatesReport>>,
     ) -> Result<Response<Self::WatchCertificatesStream>, Status> {
-        Ok(Response::new(self.0.watch_certificates(node_of(request.extensions())?, request.into_inner())))
+        let node = node_of(request.extensions())?;
+        Ok(Response::new(certificates::watch(self.0.clone(), node, request.into_inner())))
     }
 
     type FetchBlobStream = ResponseStream<BlobChunk>;
