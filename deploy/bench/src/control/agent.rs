@@ -9,7 +9,6 @@ use bellows_client::{mutual_tls, with_scheme};
 use bellows_proto::node::from_agent::Body;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{self as wire, ToAgent, to_agent};
-use bellows_proto::types::Resources;
 use bellows_types::wire::{convert_all, convert_required};
 use bellows_types::{AgentReport, Fence, Millis, Order, OrderAction, SessionId, capability};
 use rand::seq::SliceRandom;
@@ -22,7 +21,6 @@ use tonic::transport::{Channel, ClientTlsConfig};
 use super::node::SimulatedNode;
 use super::worker::{AgentEvent, AgentInstruction, EventSender, monotonic_time};
 
-const CAPACITY: Resources = Resources { cpu_milli: 32_000, memory_bytes: 128 << 30 };
 /// A real agent without requests sends its statistics every 15 s.
 const HEARTBEATS_PER_STATISTICS: u64 = 15;
 
@@ -93,8 +91,13 @@ enum Ending {
 }
 
 impl SimulatedAgent {
-    pub(super) fn new(number: u32, instructions: mpsc::Receiver<AgentInstruction>, events: EventSender) -> Self {
-        let (node, proofs, greeting) = Default::default();
+    pub(super) fn new(
+        number: u32,
+        node: SimulatedNode,
+        instructions: mpsc::Receiver<AgentInstruction>,
+        events: EventSender,
+    ) -> Self {
+        let (proofs, greeting) = Default::default();
         Self { number, node, proofs, greeting, waking: Vec::new(), instructions, events }
     }
 
@@ -165,7 +168,7 @@ impl SimulatedAgent {
             fence: self.greeting.fence,
             session: self.greeting.session,
             boot: name,
-            capacity: Some(CAPACITY),
+            capacity: Some(self.node.capacity.into()),
             inventory: self.node.begin_session().into_iter().map(Into::into).collect(),
             // Nothing connects to it.
             ingress_address: format!("198.18.{}.{}:7443", self.number / 250, self.number % 250 + 1),

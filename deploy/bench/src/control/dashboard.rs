@@ -45,11 +45,13 @@ pub async fn run(arguments: DashboardBenchArgs, globals: &Globals) -> Result<Vec
     let mut group = ControllerGroup::start(folder.path(), globals).await?;
     let leader = healthy_leader(&mut group.connection).await?;
     let first_term = group.term().await?;
-    let mut fleet = AgentFleet::default();
+    let watch = Duration::from_millis(arguments.watch);
+    // All pages together take less than ten times `watch`, or about a minute.
+    let growth = STARTS_PER_SECOND.saturating_mul(u32::try_from(watch.as_secs() * 10 + 60).unwrap_or(u32::MAX));
+    let mut fleet = AgentFleet::for_replicas(arguments.replicas.max(growth), arguments.nodes);
     fleet.grow(&mut group, arguments.nodes).await?;
     start_replicas(&mut group, arguments.apps, arguments.replicas).await?;
     eprintln!("note: measuring the dashboard at {}", leader.dashboard);
-    let watch = Duration::from_millis(arguments.watch);
     let measured = measure_views(chromium, folder.path().join("chromium"), &leader.dashboard, watch);
     let rows = tokio::select! {
         rows = measured => rows.map_err(|error| Failure::failed(format!("Chromium failed: {error:#}")))?,

@@ -57,14 +57,24 @@ impl SeenByAgents {
 }
 
 /// Kills its processes when dropped.
-#[derive(Default)]
 pub(super) struct AgentFleet {
+    /// Replicas that fit on each agent.
+    room: u32,
     /// Each with the numbers of its agents.
     processes: Vec<(Range<u32>, Child)>,
     seen: watch::Sender<SeenByAgents>,
 }
 
 impl AgentFleet {
+    /// These replicas will fill half of the first agents. In an emptier cluster some agents would get none.
+    pub(super) fn for_replicas(replicas: u32, agents: u32) -> Self {
+        Self {
+            room: replicas.div_ceil(agents).max(1).saturating_mul(2),
+            processes: Vec::new(),
+            seen: Default::default(),
+        }
+    }
+
     /// Adds agents until there are this many, and waits until all are up.
     pub(super) async fn grow(&mut self, group: &mut ControllerGroup, agents: u32) -> Result<(), Failure> {
         let token =
@@ -74,7 +84,9 @@ impl AgentFleet {
         for first in (self.len()..agents).step_by(AGENTS_PER_PROCESS) {
             let numbers = first..agents.min(first + AGENTS_PER_PROCESS as u32);
             let mut command = Command::new(std::env::current_exe()?);
-            command.args(["bench", "simulated-agents", &numbers.start.to_string(), &numbers.end.to_string()]);
+            command
+                .args(["bench", "simulated-agents"])
+                .args([numbers.start, numbers.end, self.room].map(|one| one.to_string()));
             command.args(members.iter().map(|member| &member.address)).env("BELLOWS_TOKEN", &token.token);
             let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
             tokio::spawn(read_events(child.stdout.take().expect("it is piped"), self.seen.clone()));

@@ -72,7 +72,7 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
 
     let mut group = ControllerGroup::start(folder.path(), globals).await?;
     let (leader, first_term) = (healthy_leader(&mut group.connection).await?, group.term().await?);
-    let mut fleet = AgentFleet::default();
+    let mut fleet = AgentFleet::for_replicas(arguments.replicas.max(arguments.wakes * 2), arguments.agents);
     fleet.grow(&mut group, arguments.agents).await?;
     let mut rows = vec![start_replicas(&mut group, arguments.apps, arguments.replicas).await?];
     if let Some(agents) = arguments.resting_agents {

@@ -13,6 +13,7 @@ const RESERVED: Resources = Resources { cpu: CpuMilli(100), memory: Bytes(64 << 
 
 #[derive(Default)]
 pub(super) struct SimulatedNode {
+    pub(super) capacity: Resources,
     replicas: BTreeMap<ReplicaId, ReplicaReport>,
     packer: ReportPacker,
     /// Of the last heartbeat, while only readings have changed since. These are then newer than those in `replicas`.
@@ -22,6 +23,12 @@ pub(super) struct SimulatedNode {
 }
 
 impl SimulatedNode {
+    pub(super) fn with_room_for(replicas: u64) -> Self {
+        let capacity =
+            Resources { cpu: CpuMilli(RESERVED.cpu.0 * replicas), memory: Bytes(RESERVED.memory.0 * replicas) };
+        Self { capacity, ..Self::default() }
+    }
+
     pub(super) fn replica_count(&self) -> usize {
         self.replicas.len()
     }

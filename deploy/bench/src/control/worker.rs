@@ -12,6 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::agent::{SimulatedAgent, join};
+use super::node::SimulatedNode;
 
 /// Agents that join and connect at the same time.
 const JOINS_AT_ONCE: usize = 32;
@@ -23,6 +24,8 @@ pub struct WorkerArgs {
     first: u32,
     /// Number after that of the last agent
     end: u32,
+    /// Replicas that fit on each agent
+    room: u32,
     /// Addresses of the controllers, the leader's first
     #[arg(required = true)]
     controllers: Vec<String>,
@@ -96,7 +99,7 @@ pub async fn run(arguments: WorkerArgs) -> Result<(), Failure> {
 }
 
 async fn start_agents(
-    WorkerArgs { controllers, token, .. }: WorkerArgs,
+    WorkerArgs { room, controllers, token, .. }: WorkerArgs,
     agents: Vec<(u32, mpsc::Receiver<AgentInstruction>)>,
     events: EventSender,
 ) -> anyhow::Result<()> {
@@ -107,7 +110,8 @@ async fn start_agents(
     for (number, instructions) in agents {
         let turn = turns.clone().acquire_owned().await?;
         let joined = join(joins.clone(), token.secret.clone(), number, controllers.clone());
-        let (agent, leader) = (SimulatedAgent::new(number, instructions, events.clone()), controllers[0].clone());
+        let node = SimulatedNode::with_room_for(room.into());
+        let (agent, leader) = (SimulatedAgent::new(number, node, instructions, events.clone()), controllers[0].clone());
         joining.spawn(async move { joined.await.map(|known| drop(tokio::spawn(agent.run(known, leader, turn)))) });
         while let Some(joined) = joining.try_join_next() {
             joined??;

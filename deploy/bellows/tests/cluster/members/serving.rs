@@ -111,6 +111,7 @@ fn nothing_is_lost_and_a_minute_of_faults_is_linearizable() {
 #[test(slow)]
 fn simulated_agents_get_replicas_and_a_lost_one_is_replaced() {
     machine(&[]);
-    let rows = rows(&["control", "--agents", "10", "--replicas", "100", "--resting-agents", "20", "--rest", "100ms"]);
+    let size = ["--agents=10", "--replicas=100", "--resting-agents=20", "--apps=2", "--wakes=3", "--rest=100ms"];
+    let rows = rows(&[&["control"], &size[..]].concat());
     assert!(rows.iter().any(|row| row["name"] == "nodes up at the end" && row["value"] == 19.0), "{rows:?}");
 }
