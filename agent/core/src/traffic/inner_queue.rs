@@ -3,10 +3,10 @@
 //! Without `concurrency.limit`, the ready replicas get all requests while more replicas start, and queue them. If those waits counted as service
 //! time, a slow start would multiply the replicas.
 
+use bellows_types::app::traffic::TARGETS_AT_ONCE;
+
 use crate::units::Millis;
 
-/// A replica is taken to work on at most this many times its target at once, unless answers show otherwise.
-const TARGETS_AT_ONCE: u64 = 2;
 /// With each further answer, the slowest one counts less by this part.
 const DECAY_PARTS: u64 = 8;
 

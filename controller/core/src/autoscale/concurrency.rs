@@ -12,13 +12,12 @@
 use bellows_types::units::Millis;
 
 use crate::state::load_history::{LoadHistory, PeriodLoad};
+use crate::state::requests::LASTING;
 
 /// So many replicas may start without any evidence that they are needed, or that they help.
 pub const FEW_REPLICAS: u32 = 4;
 /// Reports of different ingresses about the same moment arrive within this time.
 pub const SHORTEST_PERIOD: Millis = Millis(250);
-/// Requests that stay open for this long are not a short peak.
-pub const LASTING: Millis = Millis(2_000);
 /// A count that differs from the expected one by this many standard deviations is not chance.
 const DEVIATIONS: u64 = 3;
 /// A burst that is shorter than this part of a start is over before a replica could help.

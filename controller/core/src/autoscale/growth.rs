@@ -8,9 +8,10 @@ use std::mem::discriminant;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
-use super::concurrency::{ConcurrencyInput, ConcurrentRequests, FEW_REPLICAS, LASTING, SHORTEST_PERIOD};
+use super::concurrency::{ConcurrencyInput, ConcurrentRequests, FEW_REPLICAS, SHORTEST_PERIOD};
 use super::policy::replicas_for;
 use crate::state::growth::{GrowthCheck, GrowthPhase, Throughput};
+use crate::state::requests::LASTING;
 
 /// A measured throughput counts for this long, plus two starts. Then it is measured again.
 const VALID_FOR: Millis = Millis(60_000);

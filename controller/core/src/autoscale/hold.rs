@@ -6,12 +6,12 @@ use bellows_types::capacity::LATE_AFTER;
 use bellows_types::report::StandbyState;
 use bellows_types::units::Millis;
 
-use super::concurrency::LASTING;
 use crate::context::{ClusterView, LeaderContext};
 use crate::input::Lifecycle;
 use crate::model::App;
 use crate::state::app::AppStatus;
 use crate::state::replica::Replica;
+use crate::state::requests::LASTING;
 
 /// Most images are on the node, and their replicas run within this time.
 const USUAL_PULL: Millis = Millis(2_000);

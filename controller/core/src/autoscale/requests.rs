@@ -1,10 +1,11 @@
 //! Turns the counts of an app's requests into its demand: `concurrency` estimates it, and `growth` limits it.
 
 use bellows_types::app::Autoscaling;
+use bellows_types::app::traffic::TARGETS_AT_ONCE;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
-use super::concurrency::{ConcurrencyInput, LASTING, concurrent_requests};
+use super::concurrency::{ConcurrencyInput, concurrent_requests};
 use super::evaluate::time_to_first_answer;
 use super::growth::{self, GrowthInput};
 use super::policy::replicas_for;
@@ -12,11 +13,8 @@ use crate::limits::Limits;
 use crate::model::App;
 use crate::state::app::AppStatus;
 use crate::state::growth::{GrowthCheck, GrowthPhase};
-use crate::state::requests::OpenRequests;
+use crate::state::requests::{LASTING, OpenRequests};
 use crate::state::scaling::ScalingDemand;
-
-/// Without `concurrency.limit`, a replica is taken to work on at most this many times its target. Further requests wait in it.
-const TARGETS_AT_ONCE: u64 = 2;
 
 #[derive(Default)]
 pub(super) struct RequestDemand {

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::autoscale::concurrency::LASTING;
 use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{AppId, NodeId, ReplicaId};
 use crate::limits::Limits;
 use crate::state::app::AppStatus;
 use crate::state::replica::Replica;
+use crate::state::requests::LASTING;
 use crate::state::routes::{RouteReplica, RouteStatus, RouteUpdate};
 use crate::state::schedule::BoundsSource;
 use bellows_types::app::HoldLimits;

@@ -106,8 +106,8 @@ impl Arrivals {
 /// Reports of different nodes about the same moment arrive within this time.
 const REPORT_SKEW: Millis = Millis(500);
 
-/// A shorter time without answers is no stall.
-const SHORTEST_STALL: Millis = Millis(2_000);
+/// Requests that stay open for this long are not a short peak, and a shorter time without answers is no stall.
+pub const LASTING: Millis = Millis(2_000);
 
 /// Sums over the ingresses' last reports.
 #[derive(Clone, Copy, Debug, Default)]
@@ -198,7 +198,7 @@ impl RequestCounts {
 
     /// Returns whether a request that has been open since this time has stalled.
     pub fn is_unusually_long(&self, now: Timestamp, since: Timestamp) -> bool {
-        now - since >= SHORTEST_STALL.max(Millis(self.service_us().unwrap_or(0) / 1_000 * 2))
+        now - since >= LASTING.max(Millis(self.service_us().unwrap_or(0) / 1_000 * 2))
     }
 
     /// Adds a sample to the history. Returns `None` if some ingress does not measure times, or none has subscribed.

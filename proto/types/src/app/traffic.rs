@@ -9,6 +9,9 @@ use super::{AppSpec, CertificateSource, Scale, ScalingPolicy, Sticky};
 use crate::ids::{NodeId, ReplicaId};
 use crate::units::{Bytes, Millis};
 
+/// Without `concurrency.limit`, a replica is taken to work on at most this many times its target. Further requests wait in it.
+pub const TARGETS_AT_ONCE: u64 = 2;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
     /// Without routes, the app receives no requests.
