@@ -49,13 +49,14 @@ fn first_replica(app: &AppStatus) -> ReplicaId {
 #[test]
 fn damaged_state_is_found() {
     type Damage = fn(&mut ClusterState);
-    let cases: [(u32, Damage); 8] = [
+    let cases: [(u32, Damage); 9] = [
         (1, |state| node(state).facts.capacity = Resources::default()),
         (2, |state| node(state).reserved.cpu = CpuMilli(1)),
         (3, |state| app(state).counts.current += 1),
         (3, |state| app(state).per_node.retain(|id, _| *id != NODE)),
         (4, |state| app(state).replicas = Default::default()),
         (4, |state| node(state).replicas = Default::default()),
+        (4, |state| state.draining.extend([NODE])),
         (5, |state| state.last_replica = 0),
         (9, |state| node(state).session = None),
     ];

@@ -14,6 +14,7 @@ mod errors;
 mod fallback;
 mod first_replica;
 mod full_releases;
+mod heartbeats;
 mod idempotency;
 mod images;
 mod invariants;
