@@ -27,12 +27,17 @@ const BATCH_BYTES: usize = 32 << 10;
 /// The number of `ToAgent.entrances`.
 const ENTRANCES_FIELD: u32 = 5;
 
-/// Appends an encoded `ToAgent`. It must stay small, because even an empty channel has room for 32, and each agent has one.
-type QueuedMessage = Box<dyn FnOnce(&mut Vec<u8>) + Send>;
+/// An encoded `ToAgent`, which is far smaller than its Rust value. It is queued in a box, because even an empty channel
+/// has room for 32 items, and each agent has one.
+struct QueuedMessage {
+    own: Vec<u8>,
+    /// The rest, which other sessions get too.
+    shared: Bytes,
+}
 
 /// The driver's end of the queue.
 pub(crate) struct Outbox {
-    queue: mpsc::Sender<QueuedMessage>,
+    queue: mpsc::Sender<Box<QueuedMessage>>,
     closing: oneshot::Sender<LastMessage>,
     /// Closed when the outbox is dropped, which [`OutboxClosed`] reports to the reading side.
     _open: oneshot::Sender<Infallible>,
@@ -57,7 +62,7 @@ impl OutboxClosed {
 
 /// The connection's end of the queue: the body of a gRPC response, without its trailers.
 pub(crate) struct OutboxStream {
-    queue: mpsc::Receiver<QueuedMessage>,
+    queue: mpsc::Receiver<Box<QueuedMessage>>,
     closing: oneshot::Receiver<LastMessage>,
     /// Sent when the queue is empty.
     last: Option<wire::Refusal>,
@@ -82,21 +87,20 @@ pub(crate) fn outbox() -> (Outbox, OutboxStream, OutboxClosed) {
 impl Outbox {
     /// Queues a message without waiting. If the connection is closed, the message is dropped: its handler reports the disconnect.
     pub(crate) fn send(&self, body: wire::to_agent::Body) -> Result<(), OutboxFull> {
-        self.push(encoder_of(body))
+        self.push(encode(&body))
     }
 
     /// Queues an `Entrances` message. `shared` has its other fields, encoded.
     pub(super) fn send_apps(&self, session: SessionId, fence: Fence, shared: Bytes) -> Result<(), OutboxFull> {
-        self.push(Box::new(move |buffer| {
-            let own = wire::Entrances { fence: Some(fence.into()), session: session.0, ..Default::default() };
-            encode_key(ENTRANCES_FIELD, WireType::LengthDelimited, buffer);
-            encode_varint((own.encoded_len() + shared.len()) as u64, buffer);
-            own.encode_raw(buffer);
-            buffer.extend_from_slice(&shared);
-        }))
+        let fields = wire::Entrances { fence: Some(fence.into()), session: session.0, ..Default::default() };
+        let mut own = Vec::new();
+        encode_key(ENTRANCES_FIELD, WireType::LengthDelimited, &mut own);
+        encode_varint((fields.encoded_len() + shared.len()) as u64, &mut own);
+        fields.encode_raw(&mut own);
+        self.push(Box::new(QueuedMessage { own, shared }))
     }
 
-    fn push(&self, message: QueuedMessage) -> Result<(), OutboxFull> {
+    fn push(&self, message: Box<QueuedMessage>) -> Result<(), OutboxFull> {
         match self.queue.try_send(message) {
             Err(mpsc::error::TrySendError::Full(_)) => Err(OutboxFull),
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
@@ -119,15 +123,14 @@ impl Outbox {
     }
 }
 
-fn encoder_of(body: wire::to_agent::Body) -> QueuedMessage {
-    Box::new(move |buffer| {
-        buffer.reserve(body.encoded_len());
-        body.encode(buffer);
-    })
+fn encode(body: &wire::to_agent::Body) -> Box<QueuedMessage> {
+    let mut own = Vec::with_capacity(body.encoded_len());
+    body.encode(&mut own);
+    Box::new(QueuedMessage { own, shared: Bytes::new() })
 }
 
-fn message(refusal: wire::Refusal) -> QueuedMessage {
-    encoder_of(wire::to_agent::Body::Refusal(refusal))
+fn message(refusal: wire::Refusal) -> Box<QueuedMessage> {
+    encode(&wire::to_agent::Body::Refusal(refusal))
 }
 
 impl Stream for OutboxStream {
@@ -137,7 +140,7 @@ impl Stream for OutboxStream {
         let mut batch = Vec::new();
         while batch.len() < BATCH_BYTES {
             match self.poll_message(context) {
-                Poll::Ready(Some(encode)) => append_frame(&mut batch, encode),
+                Poll::Ready(Some(message)) => append_frame(&mut batch, &message),
                 Poll::Ready(None) if batch.is_empty() => return Poll::Ready(None),
                 Poll::Pending if batch.is_empty() => return Poll::Pending,
                 Poll::Ready(None) | Poll::Pending => break,
@@ -148,16 +151,17 @@ impl Stream for OutboxStream {
 }
 
 /// In gRPC, a message follows a zero for "not compressed" and its length in four bytes.
-fn append_frame(batch: &mut Vec<u8>, encode: QueuedMessage) {
-    batch.extend([0; 5]);
-    let start = batch.len();
-    encode(batch);
-    let length = u32::try_from(batch.len() - start).expect("the cluster's state is far below 4 GiB");
-    batch[start - 4..start].copy_from_slice(&length.to_be_bytes());
+fn append_frame(batch: &mut Vec<u8>, QueuedMessage { own, shared }: &QueuedMessage) {
+    let length = u32::try_from(own.len() + shared.len()).expect("the cluster's state is far below 4 GiB");
+    batch.reserve(5 + length as usize);
+    batch.push(0);
+    batch.extend(length.to_be_bytes());
+    batch.extend_from_slice(own);
+    batch.extend_from_slice(shared);
 }
 
 impl OutboxStream {
-    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<QueuedMessage>> {
+    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Box<QueuedMessage>>> {
         if self.ended {
             return Poll::Ready(None);
         }
@@ -176,7 +180,7 @@ impl OutboxStream {
             (Poll::Ready(Some(message)), _) => Poll::Ready(Some(message)),
             (Poll::Ready(None), true) => {
                 self.ended = true;
-                Poll::Ready(self.last.take().map(|refusal| message(refusal)))
+                Poll::Ready(self.last.take().map(message))
             }
             // The outbox was dropped after `closing` was polled above, so its last message may have arrived since then.
             (Poll::Ready(None), false) => match Pin::new(&mut self.closing).poll(context) {

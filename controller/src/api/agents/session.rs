@@ -34,11 +34,11 @@ pub(crate) fn serve(
     services: Arc<Services>,
     connection: Arc<CallerConnection>,
     node: NodeId,
-    stream: Streaming<wire::FromAgent>,
+    mut stream: Streaming<wire::FromAgent>,
 ) -> OutboxStream {
     let (outbox, messages, closed) = outbox();
     tokio::spawn(async move {
-        if let Err(status) = run(&services, node, stream, outbox, closed).await {
+        if let Err(status) = run(&services, node, &mut stream, outbox, closed).await {
             tracing::debug!(%node, status = status.message(), "an agent's session ended");
         }
         connection.session_ended.notify_waiters();
@@ -49,11 +49,11 @@ pub(crate) fn serve(
 async fn run(
     services: &Services,
     node: NodeId,
-    mut stream: Streaming<wire::FromAgent>,
+    stream: &mut Streaming<wire::FromAgent>,
     outbox: Outbox,
     closed: OutboxClosed,
 ) -> Result<(), Status> {
-    let open = match receive_open(&mut stream).await {
+    let open = match receive_open(stream).await {
         Ok(open) => open,
         Err(status) => {
             outbox.close(wire::Refusal { text: status.message().to_owned(), ..Default::default() });
@@ -79,7 +79,7 @@ async fn run(
     driver.send(connecting).await?;
     let session = session.await.map_err(|_| stopping())?;
     let result = tokio::select! {
-        result = receive(services, &driver, node, session, proven_apps, &mut stream) => result,
+        result = receive(services, &driver, node, session, proven_apps, stream) => result,
         () = closed.closed() => Ok(()), // the driver ended the session
     };
     driver.send(AgentMessage::Disconnected { node, session }).await?;
