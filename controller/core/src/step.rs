@@ -349,8 +349,12 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
         Input::Alive { node, session, newcomer } => sessions::alive(ctx, node, session, newcomer),
         Input::Hello { node, session, facts, inventory, remembered } => {
             inventory::hello(ctx, node, session, Hello { facts: *facts, inventory, remembered });
+            postpone_plans_if_behind(ctx);
         }
-        Input::Report { node, session, report } => inventory::report(ctx, node, session, report),
+        Input::Report { node, session, report } => {
+            inventory::report(ctx, node, session, report);
+            postpone_plans_if_behind(ctx);
+        }
         Input::Subscribe { node, session, apps, dropped } => traffic::subscribe(ctx, node, session, apps, dropped),
         Input::Traffic { node, session, report } => traffic::report(ctx, node, session, report),
         Input::Metrics { node, session, readings } => autoscale::readers::reported(ctx, node, session, readings),
@@ -377,6 +381,15 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
         | Input::SteppedDown
         | Input::ProposalDropped { .. }
         | Input::Request { .. } => {}
+    }
+}
+
+/// A plan takes time for each replica of its app. A leader that is behind would not catch up if it planned an app for
+/// each report, so it plans it once for all reports of a tick.
+fn postpone_plans_if_behind(ctx: &mut LeaderContext<'_>) {
+    let state = &mut *ctx.state;
+    if state.behind_at > state.since && ctx.now < state.behind_at + ctx.limits.heartbeat {
+        state.to_plan_at_tick.extend(std::mem::take(&mut state.to_plan));
     }
 }
 

@@ -9,7 +9,7 @@ use bellows_core::state::node::Liveness;
 use bellows_types::Millis;
 
 use crate::support::TestCluster;
-use crate::support::app::resources;
+use crate::support::app::{app, apply, resources};
 
 /// Returns a node that keeps running, and one that has just died.
 fn alive_and_dead() -> (TestCluster, [NodeId; 2]) {
@@ -56,6 +56,28 @@ fn a_leader_that_is_behind_declares_no_node_lost_until_it_has_caught_up() {
     set_silent(&mut cluster, nodes[0], false);
     cluster.run(Millis(10_200));
     assert_eq!(liveness(&cluster, nodes), [Liveness::Up, Liveness::Lost]);
+}
+
+#[test]
+fn a_leader_that_is_behind_plans_for_reports_at_the_next_tick() {
+    for (backlog, at_once) in [(900, 1), (1_000, 0)] {
+        let mut cluster = TestCluster::new(Config::default());
+        let node = cluster.join("one", resources(4_000, 4_096), BTreeMap::new());
+        cluster.accept(apply(app("web", 1)));
+        cluster.run(Millis(20_000));
+        let web = cluster.app("web");
+        let known = |cluster: &TestCluster| cluster.core.view().cluster().expect("it leads").replicas_of(web).count();
+
+        cluster.step(Input::Backlog { since: bellows_types::Timestamp(cluster.now.0 - backlog) });
+        let (now, agent) = (cluster.now, cluster.agents.entry(node).or_default());
+        agent.replicas.clear();
+        agent.request_inventory();
+        let (session, report) = (agent.session.expect("it is connected"), agent.heartbeat(now));
+        cluster.step(Input::Report { node, session, report });
+        assert_eq!(known(&cluster), at_once, "{backlog} ms behind");
+        cluster.step(Input::Tick);
+        assert_eq!(known(&cluster), 1);
+    }
 }
 
 #[test]
