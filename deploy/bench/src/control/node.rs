@@ -110,7 +110,7 @@ impl SimulatedNode {
 /// A replica is busy in a tenth of the heartbeats.
 fn advance(readings: &mut ReplicaReadings, elapsed: Millis) {
     let draw: u64 = rand::random();
-    readings.uptime = readings.uptime + elapsed;
+    readings.uptime += elapsed;
     readings.used = Resources { cpu: CpuMilli(draw % 80), memory: Bytes((24 << 20) + (draw >> 8) % (16 << 20)) };
     readings.activity = match readings.activity {
         _ if (draw >> 40).is_multiple_of(10) => Activity::Busy { requests: 0 },
