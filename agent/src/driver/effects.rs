@@ -29,10 +29,7 @@ impl Driver {
     pub(super) fn perform(&mut self, effect: Effect) {
         match effect {
             Effect::Persist(_) => {} // written already
-            Effect::Hello { fence, session, mut inventory, remembered, allowances, bookings } => {
-                if let Some(packer) = self.packer(fence, session) {
-                    *packer = ReportPacker::new(&mut inventory);
-                }
+            Effect::Hello { fence, session, inventory, remembered, allowances, bookings } => {
                 self.send_hello(fence, session, (inventory, remembered), &allowances, bookings);
             }
             Effect::Subscribe { fence, session, apps, dropped } => {
@@ -203,10 +200,13 @@ impl Driver {
         &mut self,
         fence: Fence,
         session: SessionId,
-        (inventory, remembered): (Vec<ReplicaReport>, Vec<ReplicaReport>),
+        (mut inventory, remembered): (Vec<ReplicaReport>, Vec<ReplicaReport>),
         allowances: &[Allowance],
         bookings: Vec<bellows_types::capacity::AppBooking>,
     ) {
+        if let Some(packer) = self.packer(fence, session) {
+            *packer = ReportPacker::new(&mut inventory);
+        }
         self.leadership.send_replace(self.core.leadership());
         let specs = self.specs_of_other_incarnations(fence, &inventory);
         let reports = |all: Vec<ReplicaReport>| all.into_iter().map(Into::into).collect();

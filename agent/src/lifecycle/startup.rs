@@ -128,8 +128,7 @@ impl Components {
         on_listening: oneshot::Sender<()>,
     ) -> Result<Agent, StartError> {
         let StoredState { journal, specs, records, adopted, logged, image_store, volumes, capacity, boot } = stored;
-        let holds_requests = watch::Sender::new(false);
-        let (leadership, leadership_changes) = watch::channel(highest_leadership(&records));
+        let leadership = watch::Sender::new(highest_leadership(&records));
         let found = self.adopt_all(adopted, &live_replicas(&records), &ingress.survivors.unready());
         let first = Input::Adopted { records, found, last_contact: self.last_contact(&boot), boot: boot.clone() };
         let (events, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
@@ -162,7 +161,7 @@ impl Components {
             health: Arc::new(self.health_checker(&mounts)),
             runtime: Handle::current(),
             leadership,
-            holds_requests: holds_requests.clone(),
+            holds_requests: watch::Sender::new(false),
             events: events.clone(),
             failure: failure.clone(),
             meter: NodeMeter::new(self.config.ignore_machine_load),
@@ -171,10 +170,8 @@ impl Components {
             stopping,
         };
         let mut threads = self.start_threads(&mounts, &events, &failure, capacity, logged)?;
+        let sessions = self.sessions(boot, &driver, self.call_server(mounts, &events), statistics, channel);
         threads.push(start_driver(driver, receiver, first, on_listening, &failure).map_err(StartError::Thread)?);
-        let calls = self.call_server(mounts, &events);
-        let sessions =
-            self.sessions(boot, (leadership_changes, holds_requests.subscribe()), calls, statistics, channel);
         let sessions = tokio::spawn(failure.watch_task("the session with the controller", sessions));
         Ok(Agent {
             name: self.config.name,
@@ -374,7 +371,7 @@ impl Components {
     fn sessions(
         &self,
         boot: String,
-        (leadership, holds_requests): (watch::Receiver<Leadership>, watch::Receiver<bool>),
+        driver: &Driver,
         calls: CallServer,
         statistics: Arc<StatisticsSource>,
         channel: watch::Sender<Option<Channel>>,
@@ -386,8 +383,8 @@ impl Components {
             name: self.identity.name.clone().unwrap_or_else(|| self.config.name.clone()),
             boot,
             instance: hex::encode(rand::random::<[u8; 16]>()),
-            leadership,
-            holds_requests,
+            leadership: driver.leadership.subscribe(),
+            holds_requests: driver.holds_requests.subscribe(),
             events: calls.events.clone(),
             channel,
             calls: Arc::new(calls),

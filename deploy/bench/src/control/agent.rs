@@ -18,7 +18,7 @@ use tokio_stream::StreamExt;
 use tonic::Streaming;
 use tonic::transport::{Channel, ClientTlsConfig};
 
-use super::node::SimulatedNode;
+use super::node::SimulatedReplicas;
 use super::worker::{AgentEvent, AgentInstruction, EventSender, monotonic_time};
 
 /// A real agent without requests sends its statistics every 15 s.
@@ -47,7 +47,7 @@ impl ControllerDirectory for FixedControllers {
 
 pub(super) struct SimulatedAgent {
     number: u32,
-    node: SimulatedNode,
+    node: SimulatedReplicas,
     proofs: wire::Assignments,
     /// Of the current session, or else the last one.
     greeting: wire::Greeting,
@@ -93,7 +93,7 @@ enum Ending {
 impl SimulatedAgent {
     pub(super) fn new(
         number: u32,
-        node: SimulatedNode,
+        node: SimulatedReplicas,
         instructions: mpsc::Receiver<AgentInstruction>,
         events: EventSender,
     ) -> Self {

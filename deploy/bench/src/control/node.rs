@@ -12,7 +12,7 @@ use bellows_types::{
 const RESERVED: Resources = Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) };
 
 #[derive(Default)]
-pub(super) struct SimulatedNode {
+pub(super) struct SimulatedReplicas {
     pub(super) capacity: Resources,
     replicas: BTreeMap<ReplicaId, ReplicaReport>,
     packer: ReportPacker,
@@ -22,7 +22,7 @@ pub(super) struct SimulatedNode {
     pub(super) allowances_version: u64,
 }
 
-impl SimulatedNode {
+impl SimulatedReplicas {
     pub(super) fn with_room_for(replicas: u64) -> Self {
         let capacity =
             Resources { cpu: CpuMilli(RESERVED.cpu.0 * replicas), memory: Bytes(RESERVED.memory.0 * replicas) };

@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::agent::{SimulatedAgent, join};
-use super::node::SimulatedNode;
+use super::node::SimulatedReplicas;
 
 /// Agents that join and connect at the same time.
 const JOINS_AT_ONCE: usize = 32;
@@ -110,7 +110,7 @@ async fn start_agents(
     for (number, instructions) in agents {
         let turn = turns.clone().acquire_owned().await?;
         let joined = join(joins.clone(), token.secret.clone(), number, controllers.clone());
-        let node = SimulatedNode::with_room_for(room.into());
+        let node = SimulatedReplicas::with_room_for(room.into());
         let (agent, leader) = (SimulatedAgent::new(number, node, instructions, events.clone()), controllers[0].clone());
         joining.spawn(async move { joined.await.map(|known| drop(tokio::spawn(agent.run(known, leader, turn)))) });
         while let Some(joined) = joining.try_join_next() {
