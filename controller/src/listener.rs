@@ -12,7 +12,7 @@ use axum::serve::Listener;
 use bellows_client::RAFT_SERVER_NAME;
 use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -156,6 +156,10 @@ async fn handshake(
     let mut first = [0];
     stream.set_nodelay(true)?;
     stream.peek(&mut first).await?;
+    // It has waited in the kernel's queue for too long. A handshake would take time from those that still wait.
+    if !is_http && stream.ready(Interest::READABLE).await?.is_read_closed() {
+        return Err(io::ErrorKind::ConnectionAborted.into());
+    }
     let is_tls = !is_http || first == [TLS_HANDSHAKE];
     let mut connection = CallerConnection {
         address,

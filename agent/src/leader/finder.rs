@@ -2,7 +2,7 @@
 //!
 //! All agents lose their sessions with the leader at once. So each one draws a turn within a period that the controllers
 //! name, and that is zero in a small cluster. Until then it tries only its last leader, in case just the connection has
-//! failed. An agent that holds requests does not wait for its turn.
+//! failed. If its attempt fails, it draws another turn. An agent that holds requests does not wait for its turn.
 
 use std::time::Duration;
 
@@ -108,6 +108,9 @@ impl LeaderFinder {
             .map(|last| *last.turn.get_or_insert_with(|| now + spread.mul_f64(rand::random())));
         let Some(turn) = turn.filter(|turn| *turn > now && !*self.holds_requests.borrow()) else {
             sleep(pause).await;
+            if turn.is_none() && !pause.is_zero() {
+                self.wait_unless_needed(now + spread.mul_f64(rand::random())).await;
+            }
             self.read_follower();
             self.last_session = None;
             return self.named.take();
@@ -260,6 +263,17 @@ mod tests {
             assert_eq!(address, "old");
         }
         assert!(ended.elapsed() >= SOON);
+    }
+
+    #[tokio::test]
+    async fn a_failed_attempt_waits_for_another_turn_unless_requests_wait() {
+        let (mut finder, holds_requests) = after_a_session(Duration::ZERO);
+        finder.spread = NEVER * 1_000_000;
+        assert_eq!(finder.next_attempt().await, None);
+        let mut attempt = std::pin::pin!(finder.next_attempt());
+        assert!(tokio::time::timeout(SOON * 2, &mut attempt).await.is_err());
+        holds_requests.send_replace(true);
+        assert_eq!(attempt.await, None);
     }
 
     #[tokio::test]

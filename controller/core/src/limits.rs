@@ -156,6 +156,11 @@ impl Limits {
         Millis(self.heartbeat.0 * (nodes as u64 / NODES_PER_HEARTBEAT))
     }
 
+    /// Returns how long a leader waits for its nodes when they may all have to connect.
+    pub fn time_to_report(&self, nodes: usize) -> Millis {
+        self.unknown_grace + self.reconnect_spread(nodes)
+    }
+
     /// Returns `base` doubled `level - 1` times, but at most `most`.
     pub fn doubled(base: Millis, most: Millis, level: u32) -> Millis {
         let factor = 1u64 << level.saturating_sub(1).min(32);

@@ -1,6 +1,6 @@
 //! Detects lost nodes. A new leader treats silent nodes as unknown until they report or a grace period ends.
 
-use crate::context::{EventSubject, LeaderContext};
+use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind};
 use crate::events::{sessions, traffic};
 use crate::ids::{AppId, NodeId};
@@ -29,20 +29,20 @@ pub fn schedule_check(ctx: &mut LeaderContext<'_>, node: NodeId) {
         return;
     };
     if status.liveness != Liveness::Lost {
-        let lost = lost_at(status, ctx.state.reports_due, ctx.limits);
+        let lost = lost_at(status, &ctx.view());
         let late = status.heard + ctx.limits.node_late_after;
         let at = if late > ctx.now { lost.min(late) } else { lost };
         ctx.state.timers.insert((at, Timer::Node(node)));
     }
 }
 
-fn lost_at(status: &NodeStatus, reports_due: Timestamp, limits: &Limits) -> Timestamp {
-    let mut at = status.heard + limits.node_lost_after;
+fn lost_at(status: &NodeStatus, view: &ClusterView<'_>) -> Timestamp {
+    let mut at = status.heard + view.limits.node_lost_after;
     if !status.ever_heard {
-        at = at.max(reports_due);
+        at = at.max(view.state.reports_due);
     }
     // Also after a report: it may have waited in a connection that the agent has given up.
-    status.awaited_since.map_or(at, |since| at.max(since + limits.unknown_grace))
+    status.awaited_since.map_or(at, |since| at.max(since + view.limits.time_to_report(view.model.nodes.len())))
 }
 
 /// The leader has not read what agents have sent since this time, because it is overloaded or was paused. The silence
@@ -77,7 +77,7 @@ pub fn check(ctx: &mut LeaderContext<'_>, node: NodeId) {
         return;
     }
     let silence = ctx.now - status.heard;
-    if ctx.now < lost_at(status, ctx.state.reports_due, ctx.limits) {
+    if ctx.now < lost_at(status, &ctx.view()) {
         let (now, late) = (ctx.now, ctx.now >= status.heard + ctx.limits.node_late_after);
         if let Some(status) = ctx.state.node_mut(node) {
             status.late = late;

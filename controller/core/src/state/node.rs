@@ -76,7 +76,7 @@ pub struct NodeStatus {
     pub measured_at: Option<Timestamp>,
     /// When it was last heard; until then, when this leader began to wait for it.
     pub heard: Timestamp,
-    /// Set when the leader was behind: the node then has `Limits::unknown_grace` from this time on.
+    /// Set when the leader was behind: the node then has `Limits::time_to_report` from this time on.
     pub awaited_since: Option<Timestamp>,
     /// How often it was lost lately, and until when that worsens its rank.
     pub recent_losses: (u32, Timestamp),
