@@ -101,6 +101,12 @@ impl Core {
     }
 
     pub fn step(&mut self, now: Timestamp, input: Input) -> Vec<Effect> {
+        self.step_all(now, [input])
+    }
+
+    /// Takes in all inputs, and then decides once. A plan takes time for each replica of its app, so a leader with many
+    /// waiting reports would never catch up if it planned for each of them.
+    pub fn step_all(&mut self, now: Timestamp, inputs: impl IntoIterator<Item = Input>) -> Vec<Effect> {
         // Ticks come far more often, so this process has not run meanwhile.
         let paused_since = Some(self.now).filter(|last| now >= *last + self.config.limits.node_late_after);
         self.now = self.now.max(now);
@@ -108,22 +114,26 @@ impl Core {
         if let Some(since) = paused_since {
             self.as_leader(&mut effects, |ctx| liveness::leader_behind(ctx, since));
         }
+        inputs.into_iter().for_each(|input| self.take_in(input, &mut effects));
+        let restored = self.config.restored;
+        self.as_leader(&mut effects, |ctx| decide(ctx, restored));
+        effects
+    }
+
+    fn take_in(&mut self, input: Input, effects: &mut Vec<Effect>) {
         match input {
-            Input::Committed { index, token, command } => self.committed(index, token, &command, &mut effects),
-            Input::Restored { index, model } => self.restored(index, *model, &mut effects),
-            Input::BecameLeader { term } => self.became_leader(term, &mut effects),
+            Input::Committed { index, token, command } => self.committed(index, token, &command, effects),
+            Input::Restored { index, model } => self.restored(index, *model, effects),
+            Input::BecameLeader { term } => self.became_leader(term, effects),
             Input::SteppedDown => self.state = None,
-            Input::Request { token, by, key, request } => self.request(token, by, key, request, &mut effects),
+            Input::Request { token, by, key, request } => self.request(token, by, key, request, effects),
             Input::ProposalDropped { token, why } => effects.push(Effect::Unanswered { token, why }),
             Input::Connecting { node, session, .. } if self.state.is_none() || self.config.restored => {
                 let why = "this controller is not the leader; connect to another one".to_owned();
                 effects.push(Effect::CloseSession { node, session, why, retry: true });
             }
-            other => self.as_leader(&mut effects, |ctx| handle(ctx, other)),
+            other => self.as_leader(effects, |ctx| handle(ctx, other)),
         }
-        let restored = self.config.restored;
-        self.as_leader(&mut effects, |ctx| decide(ctx, restored));
-        effects
     }
 
     pub fn model(&self) -> &Model {
@@ -198,8 +208,7 @@ impl Core {
     fn became_leader(&mut self, term: u64, effects: &mut Vec<Effect>) {
         let fence = Fence { incarnation: self.model.incarnation, term };
         let mut state = ClusterState::new(fence, self.now, self.config.limits.measured_after);
-        let limits = &self.config.limits;
-        state.reports_due = self.now + limits.unknown_grace + limits.reconnect_spread(self.model.nodes.len());
+        state.reports_due = self.now + self.config.limits.time_to_report(self.model.nodes.len());
         state.leadership_id = self.config.leadership_id;
         state.offered_feature_level = self.config.feature_level;
         state.pools = PoolsStatus::new(&self.config.pools);
@@ -349,12 +358,8 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
         Input::Alive { node, session, newcomer } => sessions::alive(ctx, node, session, newcomer),
         Input::Hello { node, session, facts, inventory, remembered } => {
             inventory::hello(ctx, node, session, Hello { facts: *facts, inventory, remembered });
-            postpone_plans_if_behind(ctx);
         }
-        Input::Report { node, session, report } => {
-            inventory::report(ctx, node, session, report);
-            postpone_plans_if_behind(ctx);
-        }
+        Input::Report { node, session, report } => inventory::report(ctx, node, session, report),
         Input::Subscribe { node, session, apps, dropped } => traffic::subscribe(ctx, node, session, apps, dropped),
         Input::Traffic { node, session, report } => traffic::report(ctx, node, session, report),
         Input::Metrics { node, session, readings } => autoscale::readers::reported(ctx, node, session, readings),
@@ -381,15 +386,6 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
         | Input::SteppedDown
         | Input::ProposalDropped { .. }
         | Input::Request { .. } => {}
-    }
-}
-
-/// A plan takes time for each replica of its app. A leader that is behind would not catch up if it planned an app for
-/// each report, so it plans it once for all reports of a tick.
-fn postpone_plans_if_behind(ctx: &mut LeaderContext<'_>) {
-    let state = &mut *ctx.state;
-    if state.behind_at > state.since && ctx.now < state.behind_at + ctx.limits.heartbeat {
-        state.to_plan_at_tick.extend(std::mem::take(&mut state.to_plan));
     }
 }
 

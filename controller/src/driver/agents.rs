@@ -3,49 +3,57 @@
 use bellows_core::input::Input;
 use bellows_types::SessionId;
 
+use super::inbox::QueuedMessage;
 use super::message::AgentMessage;
 use super::run::Driver;
 
 impl Driver {
-    pub(super) fn handle_agent(&mut self, message: AgentMessage) {
-        match message {
+    pub(super) fn handle_agents(&mut self, messages: Vec<QueuedMessage>) {
+        let mut inputs = Vec::with_capacity(messages.len());
+        messages.into_iter().for_each(|queued| self.add_inputs(queued.message, &mut inputs));
+        self.input_all(inputs);
+    }
+
+    fn add_inputs(&mut self, message: AgentMessage, inputs: &mut Vec<Input>) {
+        let input = match message {
             AgentMessage::Connecting { node, agent, obeyed, outbox, session: reply } => {
                 self.last_session += 1;
                 let session = SessionId(self.last_session);
                 self.sessions.open(node, session, outbox);
+                inputs.push(Input::Connecting { node, session, agent, obeyed });
                 // If the stream has ended meanwhile, its handler cannot report that.
-                let disconnected = reply.send(session).is_err();
-                self.input(Input::Connecting { node, session, agent, obeyed });
-                if disconnected {
-                    self.handle_agent(AgentMessage::Disconnected { node, session });
+                if reply.send(session).is_err() {
+                    self.add_inputs(AgentMessage::Disconnected { node, session }, inputs);
                 }
+                return;
             }
             AgentMessage::Hello { node, session, facts, inventory, remembered } => {
-                self.input(Input::Hello { node, session, facts, inventory, remembered });
+                Input::Hello { node, session, facts, inventory, remembered }
             }
-            AgentMessage::Alive { node, session, newcomer } => self.input(Input::Alive { node, session, newcomer }),
+            AgentMessage::Alive { node, session, newcomer } => Input::Alive { node, session, newcomer },
             AgentMessage::Report { node, session, report } => {
                 self.sessions.release_apps(session);
-                self.input(Input::Report { node, session, report });
+                Input::Report { node, session, report }
             }
             AgentMessage::Subscribe { node, session, apps, dropped } => {
-                self.input(Input::Subscribe { node, session, apps, dropped });
+                Input::Subscribe { node, session, apps, dropped }
             }
-            AgentMessage::Traffic { node, session, report } => self.input(Input::Traffic { node, session, report }),
-            AgentMessage::Images { node, session, report } => self.input(Input::Images { node, session, report }),
-            AgentMessage::Volumes { node, session, report } => self.input(Input::Volumes { node, session, report }),
-            AgentMessage::Metrics { node, session, readings } => self.input(Input::Metrics { node, session, readings }),
-            AgentMessage::ChallengesServed { node, version } => self.input(Input::ChallengesServed { node, version }),
+            AgentMessage::Traffic { node, session, report } => Input::Traffic { node, session, report },
+            AgentMessage::Images { node, session, report } => Input::Images { node, session, report },
+            AgentMessage::Volumes { node, session, report } => Input::Volumes { node, session, report },
+            AgentMessage::Metrics { node, session, readings } => Input::Metrics { node, session, readings },
+            AgentMessage::ChallengesServed { node, version } => Input::ChallengesServed { node, version },
             AgentMessage::Invalid { node, session, reason } => {
                 tracing::warn!(%node, %session, reason, "an agent sent an invalid message; its session ends");
                 self.sessions.close(session, reason, false, self.core.model());
-                self.input(Input::Disconnected { node, session });
+                Input::Disconnected { node, session }
             }
             AgentMessage::Disconnected { node, session } => {
                 self.sessions.remove(session);
-                self.input(Input::Disconnected { node, session });
+                Input::Disconnected { node, session }
             }
-        }
+        };
+        inputs.push(input);
     }
 
     pub(super) fn send_orders(&mut self) {

@@ -109,10 +109,11 @@ impl AgentInbox {
         queues.waking.drain(..).filter_map(|node| queues.by_node.remove(&node)).flatten().collect()
     }
 
-    /// Returns the messages of the node that has waited longest.
-    pub(super) fn take_oldest(&self) -> Option<Vec<QueuedMessage>> {
+    /// Returns the messages of the nodes that have waited longest.
+    pub(super) fn take_oldest(&self, nodes: usize) -> Vec<QueuedMessage> {
         let queues = &mut *self.lock();
-        std::iter::from_fn(|| queues.arrived.pop_front()).find_map(|(_, node)| queues.by_node.remove(&node))
+        let oldest = std::iter::from_fn(|| queues.arrived.pop_front());
+        oldest.filter_map(|(_, node)| queues.by_node.remove(&node)).take(nodes).flatten().collect()
     }
 
     /// Returns since when messages may be waiting, here or in their connections. It can be in the future.
@@ -184,8 +185,8 @@ mod tests {
         assert!(inbox.ready().now_or_never().is_some());
 
         assert_eq!(describe(inbox.take_wakes()), [("heartbeat", 2), ("held request", 2)]);
-        let others = std::iter::from_fn(|| inbox.take_oldest()).flatten().collect();
-        assert_eq!(describe(others), [("heartbeat", 1), ("heartbeat", 3)]);
+        assert_eq!(describe(inbox.take_oldest(1)), [("heartbeat", 1)]);
+        assert_eq!(describe(inbox.take_oldest(2)), [("heartbeat", 3)]);
     }
 
     #[test]
@@ -194,7 +195,7 @@ mod tests {
         let (loud, quiet) = (inbox.sender(NodeId(1)), inbox.sender(NodeId(2)));
         assert!((0..MESSAGES_PER_STREAM).all(|_| is_queued(&loud, heartbeat(1))));
         assert!(!is_queued(&loud, heartbeat(1)) && is_queued(&quiet, heartbeat(2)));
-        drop(inbox.take_oldest());
+        drop(inbox.take_oldest(1));
         assert!((0..MESSAGES_PER_STREAM).all(|_| is_queued(&loud, heartbeat(1))));
         inbox.close();
         assert!(loud.send(heartbeat(1)).now_or_never().is_some_and(|sent| sent.is_err()));

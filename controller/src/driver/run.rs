@@ -40,6 +40,9 @@ const QUEUE: usize = 1_024;
 /// wake waits for a few milliseconds at most.
 const TURN: Duration = Duration::from_millis(2);
 
+/// The core decides once for the waiting messages of this many nodes. Their heartbeats take about a millisecond.
+const NODES_PER_STEP: usize = 128;
+
 pub(crate) struct DriverParts {
     pub(crate) core: Config,
     pub(crate) rules: Rules,
@@ -229,15 +232,13 @@ impl Driver {
         self.follow_raft()?;
 
         // Clients wait for these orders, so they are sent before anything else is handled.
-        queues.agents.take_wakes().into_iter().for_each(|queued| self.handle_agent(queued.message));
+        self.handle_agents(queues.agents.take_wakes());
         self.send_orders();
 
         let has_requests =
             take_turn(|| request.take().or_else(|| queues.requests.try_recv().ok()), |one| self.handle(one));
-        let has_reports = take_turn(
-            || queues.agents.take_oldest(),
-            |messages| messages.into_iter().for_each(|queued| self.handle_agent(queued.message)),
-        );
+        let oldest = || Some(queues.agents.take_oldest(NODES_PER_STEP)).filter(|messages| !messages.is_empty());
+        let has_reports = take_turn(oldest, |messages| self.handle_agents(messages));
         if Instant::now() >= self.next_tick {
             self.tick(queues.agents.backlog_since());
         }
@@ -277,27 +278,42 @@ impl Driver {
         }
     }
 
-    /// Passes the input to the core at once, and then the inputs that its effects cause.
     pub(super) fn input(&mut self, input: Input) {
-        self.inputs.push_back(input);
-        while let Some(input) = self.inputs.pop_front() {
-            let is_measurement = matches!(&input, Input::Report { report, .. } if report.has_only_measurements());
-            let is_routine = is_measurement || matches!(input, Input::Tick | Input::Backlog { .. });
-            let is_commit = matches!(input, Input::Committed { .. });
-            let started = Instant::now();
-            let request = if let Input::Request { token, .. } = input { Some(token) } else { None };
-            let mut effects = self.core.step(self.clock.now(), input);
-            self.metrics.step_seconds.observe(started.elapsed().as_secs_f64());
-            request.into_iter().for_each(|token| self.limit_state(token, &mut effects));
-            self.has_changed |= !is_routine || !effects.is_empty();
-            self.has_measurements |= is_measurement;
-            // Before the replies, so that a client's next call finds its change.
-            KnownAccess::publish(&self.access, self.core.model());
-            if is_commit {
-                self.peers.set_applied(self.raft.applied, &self.core.model().group);
-            }
-            effects.into_iter().for_each(|effect| self.perform(effect));
+        self.input_all(vec![input]);
+    }
+
+    /// Passes the inputs to the core in one step, and then those that the effects cause.
+    pub(super) fn input_all(&mut self, inputs: Vec<Input>) {
+        if !inputs.is_empty() {
+            self.step(inputs);
         }
+        while let Some(input) = self.inputs.pop_front() {
+            self.step(vec![input]);
+        }
+    }
+
+    fn step(&mut self, inputs: Vec<Input>) {
+        let (mut request, mut has_commit) = (None, false);
+        for input in &inputs {
+            match input {
+                Input::Report { report, .. } if report.has_only_measurements() => self.has_measurements = true,
+                Input::Tick | Input::Backlog { .. } => {}
+                Input::Request { token, .. } => (request, self.has_changed) = (Some(*token), true),
+                Input::Committed { .. } => (has_commit, self.has_changed) = (true, true),
+                _ => self.has_changed = true,
+            }
+        }
+        let started = Instant::now();
+        let mut effects = self.core.step_all(self.clock.now(), inputs);
+        self.metrics.step_seconds.observe(started.elapsed().as_secs_f64());
+        request.into_iter().for_each(|token| self.limit_state(token, &mut effects));
+        self.has_changed |= !effects.is_empty();
+        // Before the replies, so that a client's next call finds its change.
+        KnownAccess::publish(&self.access, self.core.model());
+        if has_commit {
+            self.peers.set_applied(self.raft.applied, &self.core.model().group);
+        }
+        effects.into_iter().for_each(|effect| self.perform(effect));
     }
 
     fn flush_raft(&mut self) {

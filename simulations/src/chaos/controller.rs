@@ -3,7 +3,7 @@
 
 use super::InjectedBug;
 use super::event::{ClientResponse, ControllerIndex, SimulationEvent};
-use super::network::{StreamEnd, StreamIndex, ToAgent, ToController};
+use super::network::{StreamEnd, StreamIndex, ToAgent};
 use super::simulation::{CONTROLLERS, Simulation};
 use bellows_core as core;
 use bellows_member::{Actions, Config, Member, MemberId, MemoryLog, Persist, RaftMessage, Role};
@@ -39,10 +39,12 @@ pub(crate) struct SimulatedController {
     /// Its disk is a copy.
     pub(crate) restored: bool,
     ticks: u64,
-    last_session: u64,
-    sessions: BTreeMap<(NodeId, u64), StreamIndex>,
+    pub(super) last_session: u64,
+    pub(super) sessions: BTreeMap<(NodeId, u64), StreamIndex>,
     proposals: BTreeMap<(u64, u64), Token>,
     last_token: u64,
+    /// Messages of agents for the next step.
+    pub(super) unread: Vec<Input>,
     pending_requests: BTreeMap<Token, (usize, u32)>,
 }
 
@@ -66,6 +68,7 @@ impl SimulatedController {
             sessions: BTreeMap::new(),
             proposals: BTreeMap::new(),
             last_token: 0,
+            unread: Vec::new(),
             pending_requests: BTreeMap::new(),
         }
     }
@@ -161,6 +164,7 @@ impl Simulation {
     }
 
     pub(crate) fn tick_controller(&mut self, index: ControllerIndex, life: u64) {
+        self.read_from_agents(index);
         let controller = &mut self.controllers[index];
         let Some(member) = controller.member.as_mut().filter(|_| controller.life == life) else { return };
         member.tick();
@@ -203,47 +207,6 @@ impl Simulation {
         self.run_until_idle(index, VecDeque::new());
     }
 
-    pub(crate) fn receive_from_agent(&mut self, stream: StreamIndex, message: ToController) {
-        let (index, server) = (self.streams[stream].controller, self.streams[stream].server);
-        let Some(node) = self.servers[server].node else { return };
-        let session = match message {
-            ToController::Connecting { .. } => self.register_session(stream, index, node),
-            _ => SessionId(self.streams[stream].session),
-        };
-        let input = match message {
-            ToController::Connecting { agent, obeyed } => Input::Connecting { node, session, agent, obeyed },
-            ToController::Hello { facts, inventory, remembered } => {
-                Input::Hello { node, session, facts, inventory, remembered }
-            }
-            ToController::Alive { newcomer } => Input::Alive { node, session, newcomer },
-            ToController::Report(report) => Input::Report { node, session, report },
-            ToController::Volumes(report) => Input::Volumes { node, session, report },
-            ToController::Subscribe { apps, dropped } => Input::Subscribe { node, session, apps, dropped },
-            ToController::Traffic(report) => Input::Traffic { node, session, report },
-        };
-        self.run_until_idle(index, VecDeque::from([input]));
-    }
-
-    fn register_session(&mut self, stream: StreamIndex, index: ControllerIndex, node: NodeId) -> SessionId {
-        let controller = &mut self.controllers[index];
-        controller.last_session += 1;
-        let session = controller.last_session;
-        controller.sessions.insert((node, session), stream);
-        self.streams[stream].session = session;
-        SessionId(session)
-    }
-
-    pub(crate) fn controller_lost_stream(&mut self, stream: StreamIndex) {
-        let (index, life) = (self.streams[stream].controller, self.streams[stream].controller_life);
-        let session = self.streams[stream].session;
-        let Some(node) = self.servers[self.streams[stream].server].node else { return };
-        let controller = &mut self.controllers[index];
-        if controller.life == life && controller.up() && controller.sessions.remove(&(node, session)).is_some() {
-            let input = Input::Disconnected { node, session: SessionId(session) };
-            self.run_until_idle(index, VecDeque::from([input]));
-        }
-    }
-
     pub(crate) fn submit_request(
         &mut self,
         index: ControllerIndex,
@@ -264,14 +227,7 @@ impl Simulation {
     pub(crate) fn run_until_idle(&mut self, index: ControllerIndex, mut inputs: VecDeque<Input>) {
         loop {
             while let Some(input) = inputs.pop_front() {
-                let routine = matches!(input, Input::Tick | Input::Report { .. } | Input::Traffic { .. });
-                let now = Timestamp(self.now + self.controllers[index].clock_offset);
-                let effects = self.controllers[index].core.step(now, input);
-                let routine = routine && effects.is_empty();
-                for effect in effects {
-                    self.perform_effect(index, effect, &mut inputs);
-                }
-                self.check_leader(index, routine);
+                self.step_core(index, vec![input], &mut inputs);
             }
             let Some(member) = &mut self.controllers[index].member else { return };
             let actions = member.ready();
@@ -280,6 +236,18 @@ impl Simulation {
             }
             self.perform_member_actions(index, actions, &mut inputs);
         }
+    }
+
+    pub(super) fn step_core(&mut self, index: ControllerIndex, inputs: Vec<Input>, following: &mut VecDeque<Input>) {
+        let routine =
+            inputs.iter().all(|input| matches!(input, Input::Tick | Input::Report { .. } | Input::Traffic { .. }));
+        let now = Timestamp(self.now + self.controllers[index].clock_offset);
+        let effects = self.controllers[index].core.step_all(now, inputs);
+        let routine = routine && effects.is_empty();
+        for effect in effects {
+            self.perform_effect(index, effect, following);
+        }
+        self.check_leader(index, routine);
     }
 
     fn perform_member_actions(&mut self, index: ControllerIndex, actions: Actions, inputs: &mut VecDeque<Input>) {

@@ -21,6 +21,7 @@ mod accounts;
 mod agent_faults;
 mod client_workload;
 mod controller;
+mod controller_inbox;
 mod counts;
 mod data;
 mod event;

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
+use bellows_core::effect::Effect;
 use bellows_core::ids::NodeId;
 use bellows_core::input::Input;
+use bellows_core::invariants::check;
 use bellows_core::state::node::Liveness;
 use bellows_types::Millis;
 
@@ -59,25 +61,23 @@ fn a_leader_that_is_behind_declares_no_node_lost_until_it_has_caught_up() {
 }
 
 #[test]
-fn a_leader_that_is_behind_plans_for_reports_at_the_next_tick() {
-    for (backlog, at_once) in [(900, 1), (1_000, 0)] {
-        let mut cluster = TestCluster::new(Config::default());
-        let node = cluster.join("one", resources(4_000, 4_096), BTreeMap::new());
-        cluster.accept(apply(app("web", 1)));
-        cluster.run(Millis(20_000));
-        let web = cluster.app("web");
-        let known = |cluster: &TestCluster| cluster.core.view().cluster().expect("it leads").replicas_of(web).count();
+fn the_reports_of_one_step_are_planned_together() {
+    let mut cluster = TestCluster::new(Config::default());
+    let nodes = ["one", "two"].map(|name| cluster.join(name, resources(4_000, 4_096), BTreeMap::new()));
+    cluster.accept(apply(app("web", 2)));
+    cluster.run(Millis(20_000));
 
-        cluster.step(Input::Backlog { since: bellows_types::Timestamp(cluster.now.0 - backlog) });
-        let (now, agent) = (cluster.now, cluster.agents.entry(node).or_default());
-        agent.replicas.clear();
+    let now = cluster.now;
+    let without_replicas = nodes.map(|node| {
+        let agent = cluster.agents.entry(node).or_default();
+        assert_eq!(std::mem::take(&mut agent.replicas).len(), 1);
         agent.request_inventory();
-        let (session, report) = (agent.session.expect("it is connected"), agent.heartbeat(now));
-        cluster.step(Input::Report { node, session, report });
-        assert_eq!(known(&cluster), at_once, "{backlog} ms behind");
-        cluster.step(Input::Tick);
-        assert_eq!(known(&cluster), 1);
-    }
+        Input::Report { node, session: agent.session.expect("it is connected"), report: agent.heartbeat(now) }
+    });
+    let effects = cluster.core.step_all(now, without_replicas);
+    let orders = |effect: &Effect| if let Effect::Orders { orders, .. } = effect { orders.len() } else { 0 };
+    assert_eq!(effects.iter().map(orders).sum::<usize>(), 2);
+    assert_eq!(check(&cluster.core), []);
 }
 
 #[test]
