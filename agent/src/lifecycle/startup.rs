@@ -172,7 +172,6 @@ impl Components {
         let mut threads = self.start_threads(&mounts, &events, &failure, capacity, logged)?;
         let sessions = self.sessions(boot, &driver, self.call_server(mounts, &events), statistics, channel);
         threads.push(start_driver(driver, receiver, first, on_listening, &failure).map_err(StartError::Thread)?);
-        let sessions = tokio::spawn(failure.watch_task("the session with the controller", sessions));
         Ok(Agent {
             name: self.config.name,
             node: self.identity.node,
@@ -188,7 +187,7 @@ impl Components {
             refused: refused_changes,
             stopping: stopping_changes,
             failed: failed_changes,
-            sessions,
+            sessions: tokio::spawn(failure.watch_task("the session with the controller", sessions)),
             threads,
         })
     }
