@@ -5,8 +5,10 @@
 use std::marker::PhantomData;
 
 use prost::Message;
-use tonic::codec::{BufferSettings, Codec};
-use tonic_prost::{ProstDecoder, ProstEncoder};
+use prost::bytes::{Buf, Bytes};
+use tonic::Status;
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
+use tonic_prost::ProstEncoder;
 
 const INITIAL_BYTES: usize = 256;
 /// Queued messages are sent together up to this size, as by default.
@@ -19,13 +21,37 @@ impl<Sent: Message + 'static, Received: Message + Default + 'static> Codec for S
     type Encode = Sent;
     type Decode = Received;
     type Encoder = ProstEncoder<Sent>;
-    type Decoder = ProstDecoder<Received>;
+    type Decoder = ShrinkingDecoder<Received>;
 
     fn encoder(&mut self) -> Self::Encoder {
         ProstEncoder::new(BufferSettings::new(INITIAL_BYTES, BATCH_BYTES))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::new(BufferSettings::new(INITIAL_BYTES, BATCH_BYTES))
+        ShrinkingDecoder { last_small: None, received: PhantomData }
+    }
+}
+
+/// Lets the buffer shrink after a large message. An agent's inventory is ten times the size of its heartbeats.
+pub(crate) struct ShrinkingDecoder<Received> {
+    /// While this refers to tonic's buffer, `BytesMut::reserve` replaces that by one of the size that it needs.
+    last_small: Option<Bytes>,
+    received: PhantomData<Received>,
+}
+
+impl<Received: Message + Default> Decoder for ShrinkingDecoder<Received> {
+    type Item = Received;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Received>, Status> {
+        let message = buffer.copy_to_bytes(buffer.remaining());
+        // gRPC's status for a message that cannot be parsed, as in tonic's own decoder.
+        let decoded = Received::decode(&message[..]).map_err(|error| Status::internal(error.to_string()));
+        self.last_small = Some(message).filter(|message| message.len() <= 2 * INITIAL_BYTES);
+        decoded.map(Some)
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(INITIAL_BYTES, BATCH_BYTES)
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod bench;
 pub mod handle;
+mod heap;
 mod kernel;
 pub mod launch;
 pub mod mount_spec;
@@ -18,6 +19,7 @@ pub mod steps;
 pub mod volume;
 
 pub use handle::{Runtime, RuntimeConfig};
+pub use heap::release_free_memory;
 pub use kernel::ids::unused_id;
 pub use kernel::swap::SwapArea;
 #[cfg(feature = "weakened-launcher")]

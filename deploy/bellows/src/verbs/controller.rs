@@ -1,5 +1,6 @@
 //! `bellows controller`.
 
+use std::convert::Infallible;
 use std::io::IsTerminal;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -15,6 +16,8 @@ use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::signals::ShutdownSignals;
 use crate::{logging, output, service_manager, units};
+
+const RELEASE_MEMORY_EVERY: Duration = Duration::from_secs(30);
 
 const AFTER: &str = "\
 The first start creates the cluster: its certificate authority, an administrator's credential and an empty log. SIGTERM and Ctrl-C stop \
@@ -125,10 +128,19 @@ pub async fn run(arguments: ControllerArgs, globals: &Globals) -> Result<(), Fai
     let failure = tokio::select! {
         () = signals.next() => None,
         error = controller.stopped() => Some(error),
+        never = keep_releasing_memory() => match never {},
     };
     tracing::info!("stopping the controller");
     signals.finish(controller.shutdown()).await?;
     failure.map_or(Ok(()), |error| Err(Failure::from_error(&error)))
+}
+
+/// A burst of orders and reports would otherwise keep its memory: more than 100 MiB after 100,000 starts.
+async fn keep_releasing_memory() -> Infallible {
+    loop {
+        tokio::time::sleep(RELEASE_MEMORY_EVERY).await;
+        bellows_runtime::release_free_memory();
+    }
 }
 
 fn config(arguments: ControllerArgs) -> Result<ControllerConfig, Failure> {
