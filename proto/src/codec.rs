@@ -10,7 +10,9 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
 
-const INITIAL_BYTES: usize = 256;
+const INITIAL_BYTES: usize = 16;
+/// A heartbeat of ten replicas has about 200.
+const SMALL_MESSAGE_BYTES: usize = 512;
 /// Queued messages are sent together up to this size, as by default.
 const BATCH_BYTES: usize = 32 << 10;
 
@@ -47,7 +49,7 @@ impl<Received: Message + Default> Decoder for ShrinkingDecoder<Received> {
         let message = buffer.copy_to_bytes(buffer.remaining());
         // gRPC's status for a message that cannot be parsed, as in tonic's own decoder.
         let decoded = Received::decode(&message[..]).map_err(|error| Status::internal(error.to_string()));
-        self.last_small = Some(message).filter(|message| message.len() <= 2 * INITIAL_BYTES);
+        self.last_small = Some(message).filter(|message| message.len() <= SMALL_MESSAGE_BYTES);
         decoded.map(Some)
     }
 

@@ -55,28 +55,46 @@ pub(crate) struct AgentSender {
     room: Arc<Semaphore>,
 }
 
+/// Room for one message of a stream.
+pub(crate) struct InboxRoom<'a> {
+    sender: &'a AgentSender,
+    permit: OwnedSemaphorePermit,
+}
+
 impl AgentSender {
     /// Waits while the driver is behind with this stream. Fails after it has stopped.
     pub(crate) async fn send(&self, message: AgentMessage) -> Result<(), Status> {
-        let room = self.room.clone().acquire_owned().await.map_err(|_| stopping())?;
+        self.reserve().await?.send(message)
+    }
+
+    /// Waits while the driver is behind with this stream.
+    pub(crate) async fn reserve(&self) -> Result<InboxRoom<'_>, Status> {
+        Ok(InboxRoom { sender: self, permit: self.room.clone().acquire_owned().await.map_err(|_| stopping())? })
+    }
+}
+
+impl InboxRoom<'_> {
+    /// Fails after the driver has stopped.
+    pub(crate) fn send(self, message: AgentMessage) -> Result<(), Status> {
+        let AgentSender { inbox, node, .. } = self.sender;
         let (is_wake, may_wait) = (message.is_wake(), message.is_plain_heartbeat());
-        let mut guard = self.inbox.lock();
+        let mut guard = inbox.lock();
         let queues = &mut *guard;
         if queues.is_closed {
             return Err(stopping());
         }
 
-        let queue = queues.by_node.entry(self.node).or_insert_with(|| {
-            queues.arrived.push_back((self.inbox.clock.now(), self.node));
+        let queue = queues.by_node.entry(*node).or_insert_with(|| {
+            queues.arrived.push_back((inbox.clock.now(), *node));
             Vec::with_capacity(1)
         });
-        queue.push(QueuedMessage { message, _room: room });
-        queues.waking.extend(is_wake.then_some(self.node));
+        queue.push(QueuedMessage { message, _room: self.permit });
+        queues.waking.extend(is_wake.then_some(*node));
         let is_due = !may_wait || queues.arrived.len() >= HEARTBEATS_PER_WAKE_UP;
         drop(guard);
 
         if is_due {
-            self.inbox.has_messages.notify_one();
+            inbox.has_messages.notify_one();
         }
         Ok(())
     }

@@ -53,6 +53,27 @@ async fn run(
     outbox: Outbox,
     closed: OutboxClosed,
 ) -> Result<(), Status> {
+    // Each agent has this task, so it keeps no room for what happens only once.
+    let driver = services.driver.agent(node);
+    let Some((session, proven_apps)) = Box::pin(begin(services, &driver, node, stream, outbox)).await? else {
+        return Ok(());
+    };
+    let result = tokio::select! {
+        result = receive(services, &driver, node, session, proven_apps, stream) => result,
+        () = closed.closed() => Ok(()), // the driver ended the session
+    };
+    driver.reserve().await?.send(AgentMessage::Disconnected { node, session })?;
+    result
+}
+
+/// Returns the new session and the apps that the agent has proofs for, or `None` if it was refused.
+async fn begin(
+    services: &Services,
+    driver: &AgentSender,
+    node: NodeId,
+    stream: &mut Streaming<wire::FromAgent>,
+    outbox: Outbox,
+) -> Result<Option<(SessionId, Option<Vec<AppId>>)>, Status> {
     let open = match receive_open(stream).await {
         Ok(open) => open,
         Err(status) => {
@@ -64,7 +85,7 @@ async fn run(
     if proven_apps.is_none() && services.driver.access().state.requires_proofs() {
         let text = "this agent is too old for a cluster with users or tokens; upgrade it".to_owned();
         outbox.close(wire::Refusal { text, retry: true, ..Default::default() });
-        return Ok(());
+        return Ok(None);
     }
     // A new agent has no fence.
     let obeyed = Leadership {
@@ -75,15 +96,8 @@ async fn run(
     let (reply, session) = oneshot::channel();
     let agent = AgentIdentity { machine: open.machine, boot: open.boot, instance: open.instance, name: open.name };
     let connecting = AgentMessage::Connecting { node, agent, obeyed, outbox, session: reply };
-    let driver = services.driver.agent(node);
     driver.send(connecting).await?;
-    let session = session.await.map_err(|_| stopping())?;
-    let result = tokio::select! {
-        result = receive(services, &driver, node, session, proven_apps, stream) => result,
-        () = closed.closed() => Ok(()), // the driver ended the session
-    };
-    driver.send(AgentMessage::Disconnected { node, session }).await?;
-    result
+    Ok(Some((session.await.map_err(|_| stopping())?, proven_apps)))
 }
 
 async fn receive_open(stream: &mut Streaming<wire::FromAgent>) -> Result<wire::Open, Status> {
@@ -110,23 +124,23 @@ async fn receive(
     mut proven_apps: Option<Vec<AppId>>,
     stream: &mut Streaming<wire::FromAgent>,
 ) -> Result<(), Status> {
-    while let Some(message) = stream.message().await? {
+    loop {
+        let room = driver.reserve().await?;
+        let Some(message) = stream.message().await? else { return Ok(()) };
         match convert(services, node, session, message) {
             Ok(None) => {}
             Ok(Some(mut message)) => {
                 if let AgentMessage::Hello { facts, .. } = &mut message {
                     facts.proven_apps = proven_apps.take();
                 }
-                driver.send(message).await?;
+                room.send(message)?;
             }
             Err(error) => {
-                let reason = error.to_string();
-                driver.send(AgentMessage::Invalid { node, session, reason }).await?;
+                room.send(AgentMessage::Invalid { node, session, reason: error.to_string() })?;
                 return Err(error.into());
             }
         }
     }
-    Ok(())
 }
 
 /// Returns `None` for statistics, which the core does not need.
