@@ -3,6 +3,7 @@
 use super::Checker;
 use crate::ids::NodeId;
 use crate::input::Lifecycle;
+use crate::model::command::NodeState;
 use crate::state::allowance::{ALLOWANCE, Allowance};
 use crate::state::node::{Liveness, NodeStatus};
 use crate::state::replica::{PlacementRecord, Replica};
@@ -19,7 +20,8 @@ impl Checker<'_> {
         self.check_capacity(id, status, &replicas);
         let actual = replicas.iter().map(|replica| &replica.id);
         self.require_same(status.replicas.keys(), actual, 4, format_args!("{id} lists"));
-        let is_draining = crate::plan::retire::drain_deadline(&self.view, id).is_some();
+        let declared = self.view.model.nodes.get(&id);
+        let is_draining = declared.is_some_and(|declared| matches!(declared.state, NodeState::Draining { .. }));
         self.require(state.draining.contains(&id) == is_draining, 4, || {
             format!("the draining nodes are wrong about {id}")
         });

@@ -7,7 +7,6 @@ use crate::context::LeaderContext;
 use crate::effect::Effect;
 use crate::events::node_ports;
 use crate::ids::NodeId;
-use crate::model::command::NodeState;
 use crate::state::node::Liveness;
 use crate::state::routes::{LinkPeer, NodeNotice};
 use bellows_types::capability::NODE_NOTICES;
@@ -60,7 +59,7 @@ fn update_ring(ctx: &mut LeaderContext<'_>, node: NodeId) {
 }
 
 fn send_notice(ctx: &mut LeaderContext<'_>, node: NodeId) {
-    let draining = ctx.model.nodes.get(&node).is_some_and(|known| matches!(known.state, NodeState::Draining { .. }));
+    let draining = ctx.state.draining.contains(&node);
     let notice = NodeNotice { draining, peers: peers_of(node, &ctx.state.route_changes.link_ring) };
     let status = ctx.state.node_mut(node).filter(|status| status.facts.has(NODE_NOTICES));
     let Some(session) = status.and_then(|status| status.session.as_mut()).filter(|session| session.live) else {
