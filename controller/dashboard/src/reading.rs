@@ -100,16 +100,19 @@ mod tests {
 
     use super::*;
 
-    /// Counts the reads, and begins to lead after the first one if it is told to.
-    struct CountedCore(Mutex<(Core, u32)>, bool);
+    struct CountedCore {
+        core_and_reads: Mutex<(Core, u32)>,
+        /// The core becomes the leader after the first read.
+        changes_leader: bool,
+    }
 
     #[tonic::async_trait]
     impl CoreSource for CountedCore {
         async fn read_core(&self, reader: CoreReader) -> Result<(), Status> {
-            let (core, reads) = &mut *self.0.lock().expect("not poisoned");
+            let (core, reads) = &mut *self.core_and_reads.lock().expect("not poisoned");
             reader(core);
             *reads += 1;
-            if self.1 {
+            if self.changes_leader {
                 core.step(Timestamp(0), Input::BecameLeader { term: 1 });
             }
             Ok(())
@@ -118,14 +121,14 @@ mod tests {
 
     /// Returns the even numbers below `count`, and the number of reads. Rows 0 and 1 take as long as a whole part.
     async fn list(count: usize, changes_leader: bool) -> (Result<Vec<usize>, Status>, u32) {
-        let source = CountedCore(Mutex::new((Core::new(Default::default()), 0)), changes_leader);
+        let source = CountedCore { core_and_reads: Mutex::new((Core::new(Default::default()), 0)), changes_leader };
         let row = |_: &Core, number: usize| {
             let until = Instant::now() + PART_TIME;
             while number < 2 && Instant::now() < until {}
             number.is_multiple_of(2).then_some(number)
         };
         let rows = read_rows(&source, move |_| Ok((0..count).collect()), row).await;
-        (rows, source.0.into_inner().expect("not poisoned").1)
+        (rows, source.core_and_reads.into_inner().expect("not poisoned").1)
     }
 
     #[tokio::test]
