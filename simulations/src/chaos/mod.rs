@@ -18,6 +18,7 @@
 //! Commands and snapshots are not serialized: raft carries their index in a list.
 
 mod accounts;
+mod agent_effects;
 mod agent_faults;
 mod client_workload;
 mod controller;
