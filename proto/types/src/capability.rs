@@ -72,6 +72,8 @@ pub const STICKY: &str = "sticky";
 pub const NAMED_QUEUES: &str = "named-queues";
 /// `SourceOptions.headers`.
 pub const METRIC_HEADERS: &str = "metric-headers";
+/// `like_docker`, `image_volumes`, `ScaleRequest.stopped`, and archives in `RestoreVolume`.
+pub const LIKE_DOCKER: &str = "like-docker";
 
 /// What the last release without named capabilities understands. The one before it understands none of them.
 pub const BEFORE_NAMES: [&str; 11] = [
@@ -88,7 +90,8 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 31] = [
+const SINCE_NAMES: [&str; 32] = [
+    LIKE_DOCKER,
     NAMED_QUEUES,
     METRIC_HEADERS,
     CANARIES,
@@ -123,7 +126,8 @@ const SINCE_NAMES: [&str; 31] = [
 ];
 
 /// Fields that change how a replica runs. The leader or the ingresses carry out the others.
-const OF_REPLICAS: [&str; 14] = [
+const OF_REPLICAS: [&str; 15] = [
+    LIKE_DOCKER,
     EXTRA_HOSTS,
     STOP_SIGNAL,
     CONTAINER_OPTIONS,
@@ -185,6 +189,7 @@ impl AppSpec {
             (RELEASE_RULES, self.release != ReleaseRules::default()),
             (CANARIES, !self.release.canary.is_empty() || self.release.ignores_errors),
             (STICKY, self.traffic.sticky.is_some()),
+            (LIKE_DOCKER, self.like_docker.is_some()),
             (PROJECTS, self.names != AppNames::default()),
             (MOUNT_OPTIONS, self.mounts.list_with_options().is_some()),
             (SCRATCH_ON_DISK, self.limits.scratch_on_disk),

@@ -21,6 +21,7 @@ pub mod ports;
 pub mod reason;
 pub mod report;
 pub mod request_totals;
+pub mod shell;
 pub mod time;
 pub mod units;
 pub mod version;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::app::StandbyTerms;
+use crate::app::{DockerState, StandbyTerms};
 use crate::ids::{AppId, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::reason::Reason;
 use crate::units::Millis;
@@ -22,6 +22,9 @@ pub enum OrderAction {
         app: AppId,
         revision: RevisionNumber,
         digest: SpecDigest,
+        /// With `like_docker`: the state of the replica that this one replaces. It is ready when it offers the same.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        predecessor: Option<Box<DockerState>>,
     },
     /// Takes the replica out of rotation and keeps it alive.
     Park,
@@ -109,9 +112,12 @@ mod wire {
     impl From<&OrderAction> for Action {
         fn from(action: &OrderAction) -> Self {
             match action {
-                OrderAction::Start { app, revision, digest } => {
-                    Self::Start(proto::Start { app: app.0, revision: revision.0, spec_digest: digest.0.to_vec() })
-                }
+                OrderAction::Start { app, revision, digest, predecessor } => Self::Start(proto::Start {
+                    app: app.0,
+                    revision: revision.0,
+                    spec_digest: digest.0.to_vec(),
+                    predecessor: predecessor.as_deref().map(Into::into),
+                }),
                 OrderAction::Park => Self::Park(proto::Park {}),
                 OrderAction::Unpark => Self::Unpark(proto::Unpark {}),
                 OrderAction::Stop { only_if_idle, grace } => {
@@ -135,6 +141,7 @@ mod wire {
                     app: AppId(start.app),
                     revision: RevisionNumber(start.revision),
                     digest: SpecDigest::from_wire("start.spec_digest", &start.spec_digest)?,
+                    predecessor: start.predecessor.map(|state| Box::new(state.into())),
                 },
                 Action::Park(_) => Self::Park,
                 Action::Unpark(_) => Self::Unpark,

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::standby::{StandbyReport, StandbyState, memory_pressure_threshold};
 pub use self::summary::{InventoryDigest, InventorySummary, ReplicaReadings, ReportPacker};
+use crate::app::DockerState;
 use crate::ids::{AppId, LastOrder, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::order::RejectedOrder;
 use crate::reason::Reason;
@@ -167,6 +168,9 @@ pub struct ReplicaReport {
     /// Present once it has been in standby.
     #[serde(default)]
     pub standby: Option<Box<StandbyReport>>,
+    /// Present while a replica with `like_docker` runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub docker: Option<Box<DockerState>>,
     /// Problems that do not end it, such as a full file system. At most one for each code.
     #[serde(default)]
     pub warnings: Vec<Reason>,

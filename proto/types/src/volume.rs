@@ -12,6 +12,27 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{VolumeGeneration, VolumeId};
 use crate::units::Bytes;
 
+/// Begins an upload with files for a volume, in place of a backup. One zstd frame with a tar archive follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ArchiveHeader {
+    /// The least size of the volume.
+    pub size: Bytes,
+}
+
+impl ArchiveHeader {
+    pub const BYTES: usize = 16;
+    const MAGIC: &[u8; 8] = b"BLWSTAR1";
+
+    pub fn parse(upload: &[u8]) -> Option<Self> {
+        let size = upload.strip_prefix(Self::MAGIC)?.first_chunk()?;
+        Some(Self { size: Bytes(u64::from_be_bytes(*size)) })
+    }
+
+    pub fn to_bytes(self) -> Vec<u8> {
+        [*Self::MAGIC, self.size.0.to_be_bytes()].concat()
+    }
+}
+
 /// Says whose data a file holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct VolumeLabel {

@@ -131,6 +131,7 @@ impl AppSpec {
             ports: Vec::new(),
             traffic: Traffic::default(),
             health: HealthChecks::default(),
+            like_docker: None,
             allow: Vec::new(),
             drain_deadline: Millis(0),
             min_ready: None,

@@ -8,6 +8,7 @@ pub mod bounds;
 pub mod canary;
 pub mod certificates;
 pub mod container;
+pub mod docker;
 pub mod files;
 pub mod health;
 pub mod jobs;
@@ -36,6 +37,7 @@ pub use access::EgressRule;
 pub use canary::CanaryStep;
 pub use certificates::{CertificateScope, CertificateSource};
 pub use container::{ContainerOptions, Ulimit};
+pub use docker::{CheckTiming, DockerHealth, DockerRules, DockerState, RestartPolicy};
 pub use health::{CheckAction, HealthCheck, HealthChecks};
 pub use jobs::{AppKind, BeforeRelease, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits, RunOptions};
 pub use limits::{DiskRates, ReplicaLimits};
@@ -126,6 +128,8 @@ pub struct AppSpec {
     pub release: ReleaseRules,
     #[serde(default)]
     pub observability: Observability,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub like_docker: Option<Box<DockerRules>>,
 }
 
 /// What an agent does with an app's replicas while it has no connection to a leader.
@@ -141,6 +145,11 @@ pub enum DisconnectPolicy {
 }
 
 impl AppSpec {
+    /// Returns whether its replicas may reach any machine outside the cluster.
+    pub fn has_egress(&self) -> bool {
+        self.security.egress || !self.egress_to.is_empty()
+    }
+
     /// Returns whether controllers of feature level `GROUP` would reject the spec, or lose a part of it.
     pub fn needs_mounts_level(&self) -> bool {
         let counts_requests =
@@ -205,6 +214,7 @@ impl AppSpec {
             ("canary", !self.release.canary.is_empty()),
             ("stop_on_errors", self.release.ignores_errors),
             ("sticky", self.traffic.sticky.is_some()),
+            ("like_docker", self.like_docker.is_some()),
             ("policy.metrics.redis.library", self.metrics().iter().any(MetricPolicy::has_named_queue)),
             ("policy.metrics.headers", self.metrics().iter().any(MetricPolicy::has_headers)),
         ];
@@ -258,6 +268,9 @@ impl AppSpec {
         same_rules.release.canary.clone_from(&self.release.canary);
         same_rules.release.ignores_errors = self.release.ignores_errors;
         same_rules.release.depends_on.clone_from(&self.release.depends_on);
+        if let (Some(other), Some(own)) = (&mut same_rules.like_docker, &self.like_docker) {
+            other.only_started.clone_from(&own.only_started);
+        }
         if let (AppKind::Job(other), Some(own)) = (&mut same_rules.kind, self.job()) {
             other.clone_from(own);
         }

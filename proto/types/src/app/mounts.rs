@@ -15,6 +15,8 @@ pub const SECRET_SIGNALS: [&str; 5] = ["HUP", "USR1", "USR2", "WINCH", "none"];
 const PLACEHOLDER: &str = "{secret}";
 const URL_PLACEHOLDER: &str = "{secret:url}";
 pub const MAX_SECRET_BYTES: usize = 512 << 10;
+/// Enough for a small database beside the 1 GiB that PostgreSQL allows its log.
+pub const DEFAULT_VOLUME_BYTES: u64 = 4 << 30;
 /// Each mount is a descriptor in the request to the launcher. Secrets have the same limit, counted separately.
 const MAX_MOUNTS: usize = 32;
 

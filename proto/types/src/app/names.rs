@@ -59,6 +59,27 @@ pub fn is_project_name(text: &str) -> bool {
     is_name(&text.replace('_', "-"))
 }
 
+/// Keeps the letters and digits of a name or path, with one dash for anything between them.
+pub fn dashed(name: &str) -> String {
+    let words: Vec<&str> = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    words.join("-").to_lowercase()
+}
+
+/// Replaces the end of a name that is too long by a hash.
+#[cfg(feature = "wire")]
+pub fn shortened(name: String) -> String {
+    use sha2::{Digest, Sha256};
+
+    use super::bounds::MAX_NAME_BYTES;
+
+    const DIGITS: usize = 10;
+    if name.len() <= MAX_NAME_BYTES {
+        return name;
+    }
+    let hash = format!("{:x}", Sha256::digest(&name));
+    name.chars().take(MAX_NAME_BYTES - DIGITS).chain(hash.chars().take(DIGITS)).collect()
+}
+
 pub fn is_well_known_tcp_port(port: u32) -> bool {
     WELL_KNOWN_TCP_PORTS.iter().any(|known| u32::from(*known) == port)
 }

@@ -99,6 +99,7 @@ impl AppSpec {
         self.validate_standby(&mut validator);
         self.validate_kind(&mut validator);
         self.validate_release(&mut validator);
+        self.validate_docker_rules(&mut validator);
         self.validate_canary(&mut validator);
         self.validate_sticky(&mut validator);
         self.names.validate(&mut validator);

@@ -110,6 +110,7 @@ impl From<&AppSpec> for proto::AppSpec {
             ignore_errors: spec.release.ignores_errors,
             logs: spec.observability.logs.to_wire(),
             prometheus: spec.observability.prometheus.clone().map(Into::into),
+            like_docker: spec.like_docker.as_deref().map(Into::into),
             ..spec.limits.to_wire()
         }
     }
@@ -171,6 +172,7 @@ impl TryFrom<proto::AppSpec> for AppSpec {
                 logs: super::LogOptions::from_wire(spec.logs),
                 prometheus: spec.prometheus.map(TryInto::try_into).transpose()?,
             },
+            like_docker: spec.like_docker.map(|rules| Box::new(rules.into())),
         })
     }
 }

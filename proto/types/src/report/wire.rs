@@ -149,6 +149,7 @@ impl From<ReplicaReport> for node::ReplicaReport {
             cpu_throttled_permille: report.cpu_throttled.0,
             last_exit: report.last_exit.map(Into::into),
             standby: report.standby.map(|standby| (*standby).into()),
+            docker: report.docker.as_deref().map(Into::into),
             version: report.version,
         }
     }
@@ -193,6 +194,7 @@ impl TryFrom<node::ReplicaReport> for ReplicaReport {
             stops_for_room: report.stops_for_room,
             cpu_throttled: Permille(report.cpu_throttled_permille),
             version: report.version,
+            docker: report.docker.map(|state| Box::new(state.into())),
             standby: report
                 .standby
                 .map(|standby| convert_required("standby", Some(standby)).map(Box::new))

@@ -1,0 +1,193 @@
+//! Services that follow Docker in health checks, ports and restarts. `docs/design/docker.md` explains the rules.
+
+use serde::{Deserialize, Serialize};
+
+use super::validate::{Validator, number};
+use super::{AppKind, AppSpec, Scale, bounds};
+use crate::units::Millis;
+
+/// Limit of the ports that a spec or a report lists.
+pub const MAX_LISTED_PORTS: usize = 64;
+/// In a list of refused ports, it stands for every port.
+pub const ALL_PORTS: u16 = 0;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DockerRules {
+    pub restart: RestartPolicy,
+    /// The image's `HEALTHCHECK` is not used.
+    pub ignores_image_check: bool,
+    pub timing: CheckTiming,
+    /// The image's TCP ports. The controller sets them.
+    pub exposed_ports: Vec<u16>,
+    /// Those of `depends_on` that only have to run, whatever their health.
+    pub only_started: Vec<String>,
+}
+
+/// Stored in the agents' journals: a renamed variant or field needs `#[serde(rename)]` with its old name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestartPolicy {
+    Always,
+    OnFailure { max_restarts: Option<u32> },
+}
+
+impl Default for RestartPolicy {
+    fn default() -> Self {
+        Self::OnFailure { max_restarts: None }
+    }
+}
+
+/// The settings of Docker's health check. Those that a Compose file leaves out come from the image.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckTiming {
+    pub interval: Option<Millis>,
+    pub timeout: Option<Millis>,
+    pub retries: Option<u32>,
+    /// Failures do not count for this long after a start.
+    pub start_period: Option<Millis>,
+    /// Time between checks in the start period.
+    pub start_interval: Option<Millis>,
+}
+
+/// What a replica of such a service offers. Stored in the agents' journals, as [`RestartPolicy`] is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DockerState {
+    /// The ports on which it listens for other replicas, in ascending order.
+    pub ports: Vec<u16>,
+    /// `None` without a readiness check.
+    pub health: Option<DockerHealth>,
+}
+
+/// As in `docker ps`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DockerHealth {
+    Starting,
+    Healthy,
+    Unhealthy,
+}
+
+impl DockerState {
+    /// Returns whether it has no check, or passes it.
+    pub fn is_well(&self) -> bool {
+        matches!(self.health, None | Some(DockerHealth::Healthy))
+    }
+}
+
+impl AppSpec {
+    /// Returns the declared ports and those that the image exposes.
+    pub fn known_ports(&self) -> impl Iterator<Item = u16> {
+        let exposed = self.like_docker.iter().flat_map(|rules| &rules.exposed_ports);
+        self.ports.iter().map(|port| port.port).chain(exposed.copied())
+    }
+
+    pub(super) fn validate_docker_rules(&self, validator: &mut Validator) {
+        let Some(rules) = &self.like_docker else { return };
+        let is_plain = self.kind == AppKind::Service
+            && matches!(self.scale, Scale::Fixed { .. })
+            && self.health.startup.is_none()
+            && self.health.liveness.is_none();
+        let problem = "is only for services without a `policy`, whose only check is `readiness`";
+        validator.require(is_plain, "like_docker", problem, "remove it");
+        validator.require(
+            rules.only_started.len() <= self.release.depends_on.len()
+                && rules.only_started.iter().all(|name| self.release.depends_on.contains(name)),
+            "like_docker.only_started",
+            "names an app that is not in `depends_on`",
+            "add it there, or remove it here",
+        );
+        if let RestartPolicy::OnFailure { max_restarts: Some(count) } = rules.restart {
+            validator.require_range(bounds::RETRIES, "like_docker.max_restarts", count.into(), number);
+        }
+
+        let CheckTiming { interval, timeout, retries, start_period, start_interval } = rules.timing;
+        let times = [
+            ("interval", bounds::CHECK_PERIOD_MS, interval),
+            ("timeout", bounds::CHECK_TIMEOUT_MS, timeout),
+            ("start_period", bounds::CHECK_DELAY_MS, start_period),
+            ("start_interval", bounds::CHECK_PERIOD_MS, start_interval),
+        ];
+        for (name, range, time) in times {
+            if let Some(time) = time {
+                validator.require_range(range, &format!("like_docker.{name}"), time.0, Millis);
+            }
+        }
+        if let Some(count) = retries {
+            validator.require_range(bounds::CHECK_THRESHOLD, "like_docker.retries", count.into(), number);
+        }
+    }
+}
+
+#[cfg(feature = "wire")]
+mod wire {
+    use bellows_proto::{node, types as proto};
+
+    use super::{CheckTiming, DockerHealth, DockerRules, DockerState, MAX_LISTED_PORTS, RestartPolicy};
+    use crate::units::Millis;
+
+    impl From<&DockerRules> for proto::DockerRules {
+        fn from(rules: &DockerRules) -> Self {
+            let ms = |time: Option<Millis>| time.map(|time| time.0);
+            Self {
+                restart_always: rules.restart == RestartPolicy::Always,
+                max_restarts: match rules.restart {
+                    RestartPolicy::Always => None,
+                    RestartPolicy::OnFailure { max_restarts } => max_restarts,
+                },
+                ignore_image_check: rules.ignores_image_check,
+                check_interval_ms: ms(rules.timing.interval),
+                check_timeout_ms: ms(rules.timing.timeout),
+                check_retries: rules.timing.retries,
+                start_period_ms: ms(rules.timing.start_period),
+                start_interval_ms: ms(rules.timing.start_interval),
+                exposed_ports: rules.exposed_ports.iter().copied().map(u32::from).collect(),
+                only_started: rules.only_started.clone(),
+            }
+        }
+    }
+
+    impl From<proto::DockerRules> for DockerRules {
+        fn from(rules: proto::DockerRules) -> Self {
+            let on_failure = RestartPolicy::OnFailure { max_restarts: rules.max_restarts };
+            Self {
+                restart: if rules.restart_always { RestartPolicy::Always } else { on_failure },
+                ignores_image_check: rules.ignore_image_check,
+                timing: CheckTiming {
+                    interval: rules.check_interval_ms.map(Millis),
+                    timeout: rules.check_timeout_ms.map(Millis),
+                    retries: rules.check_retries,
+                    start_period: rules.start_period_ms.map(Millis),
+                    start_interval: rules.start_interval_ms.map(Millis),
+                },
+                exposed_ports: port_list(rules.exposed_ports),
+                only_started: rules.only_started,
+            }
+        }
+    }
+
+    impl From<&DockerState> for node::DockerState {
+        fn from(state: &DockerState) -> Self {
+            let health = match state.health {
+                None => node::DockerHealth::Unspecified,
+                Some(DockerHealth::Starting) => node::DockerHealth::Starting,
+                Some(DockerHealth::Healthy) => node::DockerHealth::Healthy,
+                Some(DockerHealth::Unhealthy) => node::DockerHealth::Unhealthy,
+            };
+            Self { ports: state.ports.iter().copied().map(u32::from).collect(), health: health.into() }
+        }
+    }
+
+    impl From<node::DockerState> for DockerState {
+        fn from(state: node::DockerState) -> Self {
+            let health = match state.health() {
+                node::DockerHealth::Unspecified => None,
+                node::DockerHealth::Starting => Some(DockerHealth::Starting),
+                node::DockerHealth::Healthy => Some(DockerHealth::Healthy),
+                node::DockerHealth::Unhealthy => Some(DockerHealth::Unhealthy),
+            };
+            Self { ports: port_list(state.ports), health }
+        }
+    }
+
+    fn port_list(numbers: Vec<u32>) -> Vec<u16> {
+        numbers.into_iter().flat_map(u16::try_from).take(MAX_LISTED_PORTS).collect()
+    }
+}
