@@ -58,9 +58,9 @@ impl AgentCore {
             Record::Spec { digest, run } => {
                 self.specs.insert(digest, run);
             }
-            Record::Ordered { replica, app, revision, digest, reason, order } => {
+            Record::Ordered { replica, app, revision, digest, reason, order, predecessor } => {
                 let spec = self.specs.get(&digest).cloned().unwrap_or_default();
-                let start = AcceptedStart { replica, app, revision, digest, reason, order };
+                let start = AcceptedStart { replica, app, revision, digest, reason, order, predecessor };
                 self.replicas.insert(replica, ManagedReplica::new(now, start, spec));
             }
             Record::Forgotten { replica } => {
@@ -115,7 +115,8 @@ impl AgentCore {
                 replica.observed.startup_cpu = StartupCpu::Until(now);
                 // It stays ready, or unready, until a check says otherwise.
                 let health = &replica.spec.health;
-                replica.observed.listening |= !was_unready || health.readiness.is_some();
+                replica.observed.listening |=
+                    !was_unready || (health.readiness.is_some() && replica.spec.docker.is_none());
                 replica.observed.probes = ProbeTracker::adopted(health, started_at, now, was_unready);
                 if let Some(uptime) = replica.desired.stop.as_ref().and_then(|stop| stop.kill_uptime) {
                     replica.observed.phase = Phase::Stopping { kill_at: started_at + uptime, killed: false };

@@ -74,7 +74,8 @@ impl AgentCore {
         let reason = Reason::new("allowance", text);
         let order = LastOrder { fence: replica.fence, session: SessionId(0), sequence: OrderSequence(0) };
         let borrows_cpu = self.check_capacity(spec.resources, &self.reserved()).is_err();
-        self.create_replica(now, AcceptedStart { replica, app, revision, digest, reason, order }, spec);
+        let start = AcceptedStart { replica, app, revision, digest, reason, order, predecessor: None };
+        self.create_replica(now, start, spec);
         self.replicas.entry(replica).and_modify(|created| created.observed.borrows_cpu = borrows_cpu);
     }
 

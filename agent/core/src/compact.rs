@@ -28,6 +28,7 @@ fn add_remembered(report: &ReplicaReport, records: &mut Vec<Record>) {
         digest: report.digest,
         reason: report.reason.clone(),
         order: report.last_order,
+        predecessor: None,
     };
     records.push(start.record());
     records.push(Record::Ended { replica: report.id, attempt: report.attempt, ended });
@@ -37,7 +38,8 @@ fn add_remembered(report: &ReplicaReport, records: &mut Vec<Record>) {
 fn add_replica(r: &ManagedReplica, records: &mut Vec<Record>) {
     let (replica, order) = (r.id, r.desired.last_order);
     let (app, revision, digest, reason) = (r.app, r.revision, r.digest, r.reason.clone());
-    records.push(AcceptedStart { replica, app, revision, digest, reason, order }.record());
+    let predecessor = r.desired.predecessor.clone();
+    records.push(AcceptedStart { replica, app, revision, digest, reason, order, predecessor }.record());
     if r.desired.parked {
         records.push(Record::Parked { replica, parked: true, order });
     }

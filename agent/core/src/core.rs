@@ -182,6 +182,9 @@ impl AgentCore {
             Input::LaunchFailed { replica, attempt, failure } => self.launch_failed(now, replica, attempt, failure),
             Input::Exited { replica, attempt, exit } => self.exited(now, replica, attempt, exit),
             Input::PortClosed { replica, attempt, message } => self.port_closed(replica, attempt, message),
+            Input::ListenersChanged { replica, attempt, listeners } => {
+                self.listeners_changed(replica, attempt, listeners)
+            }
             Input::Listening { replica, attempt, listening } => self.listening(replica, attempt, listening),
             Input::Checked { replica, attempt, probe, outcome } => self.checked(now, replica, attempt, probe, outcome),
             Input::Answered { replica, attempt } => self.answered(now, replica, attempt),

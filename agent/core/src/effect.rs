@@ -104,6 +104,8 @@ pub enum Effect {
         /// What the core assumes now.
         listening: bool,
     },
+    /// Send `ListenersChanged` when the app opens or closes any port.
+    WatchListeners { replica: ReplicaId, attempt: u32 },
     /// Send `BusyMarkReleased` once the attempt releases its busy mark, or `WorkerSampled` now if it does not hold it.
     WatchBusyMark { replica: ReplicaId, attempt: u32 },
     /// Run this health check. Answered by `Checked`.

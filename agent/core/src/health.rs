@@ -7,7 +7,10 @@
 //! ```
 //!
 //! Until a startup or readiness check first succeeds, extra runs fill the time between its periodic ones. Their failures do not count.
+//!
+//! A check with a [`StartPeriod`] has Docker's schedule instead. Programs rely on it: a check that runs first may create their files.
 
+use bellows_types::app::DockerHealth;
 use serde::{Deserialize, Serialize};
 
 use crate::units::{Millis, Timestamp};
@@ -49,6 +52,19 @@ pub struct Check {
     /// Absent in the journals of earlier releases.
     #[serde(rename = "kind", default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<CheckKind>,
+    /// Set for a service with `like_docker`.
+    #[serde(rename = "start_period", default, skip_serializing_if = "Option::is_none")]
+    pub start_period: Option<StartPeriod>,
+}
+
+/// The time after a start in which failures do not count. It ends early with the first success.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartPeriod {
+    #[serde(rename = "length")]
+    pub length: Millis,
+    /// Replaces the check's period meanwhile.
+    #[serde(rename = "interval")]
+    pub interval: Millis,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,6 +161,14 @@ impl CheckState {
         was_periodic
     }
 
+    /// Schedules the next run as Docker does, from the end of the last one. Returns whether a failure of that run counts.
+    fn schedule_as_docker(&mut self, check: &Check, start: StartPeriod, started_at: Timestamp, now: Timestamp) -> bool {
+        let is_starting = |at: Timestamp| !self.has_succeeded && at < started_at + start.length;
+        let counts = !is_starting(self.last_run);
+        self.due = Some(now + if is_starting(now) { start.interval } else { check.period });
+        counts
+    }
+
     fn schedule_extra(&mut self, check: &Check, started_at: Timestamp, now: Timestamp) {
         let pause = Millis((now - started_at).0 / EXTRA_RUN_DIVISOR).max(MIN_EXTRA_RUN_PAUSE);
         // A program takes its CPU time from the starting app, so it runs for half of the time at most.
@@ -214,6 +238,10 @@ impl ProbeTracker {
     /// For an attempt that was found running when the agent started. Its startup and readiness checks run at once.
     pub(crate) fn adopted(health: &Health, started_at: Timestamp, now: Timestamp, was_unready: bool) -> Self {
         let mut tracker = Self::new(health, started_at);
+        // Such a check takes no replica out of service, so nothing has to be assumed.
+        if health.readiness.as_ref().is_some_and(|check| check.start_period.is_some()) {
+            return tracker;
+        }
         if health.startup.is_some() {
             tracker.startup.due = Some(now);
         } else if health.readiness.is_some() {
@@ -307,6 +335,15 @@ impl ProbeTracker {
         health.readiness.as_ref().map(|_| self.readiness.passed)
     }
 
+    /// Returns `None` when there is no readiness check.
+    pub(crate) fn docker_health(&self, health: &Health) -> Option<DockerHealth> {
+        Some(match self.readiness.passed {
+            _ if self.readiness.failures >= health.readiness.as_ref()?.failures.max(1) => DockerHealth::Unhealthy,
+            true => DockerHealth::Healthy,
+            false => DockerHealth::Starting,
+        })
+    }
+
     /// Records a result and schedules the next run.
     pub(crate) fn record(
         &mut self,
@@ -320,12 +357,16 @@ impl ProbeTracker {
         let during_backup = self.ran_during_backup(probe, check);
         let state = self.state(probe);
         state.has_succeeded |= matches!(outcome, CheckOutcome::Passed | CheckOutcome::PassedWithWarning(_));
-        let was_periodic = state.schedule_periodic(check, now);
-        if !state.has_succeeded && probe != Probe::Liveness && outcome != CheckOutcome::NotRun {
+        let counts = match check.start_period {
+            Some(start) => state.schedule_as_docker(check, start, started_at, now),
+            None => state.schedule_periodic(check, now),
+        };
+        let has_extra_runs = probe != Probe::Liveness && check.start_period.is_none();
+        if has_extra_runs && !state.has_succeeded && outcome != CheckOutcome::NotRun {
             state.schedule_extra(check, started_at, now);
         }
         match outcome {
-            CheckOutcome::Failed(_) if during_backup || !was_periodic => ProbeVerdict::Unchanged,
+            CheckOutcome::Failed(_) if during_backup || !counts => ProbeVerdict::Unchanged,
             CheckOutcome::Passed | CheckOutcome::PassedWithWarning(_) if during_backup && probe == Probe::Readiness => {
                 ProbeVerdict::Unchanged
             }

@@ -64,6 +64,8 @@ pub enum Input {
     Exited { replica: ReplicaId, attempt: u32, exit: ExitStatus },
     /// The app began or stopped listening on the port that decides readiness.
     Listening { replica: ReplicaId, attempt: u32, listening: bool },
+    /// The app has opened or closed a port. Answers `Effect::WatchListeners`.
+    ListenersChanged { replica: ReplicaId, attempt: u32, listeners: crate::docker::Listeners },
     /// The app has not listened on its port for a while. The message says where it listens instead.
     PortClosed { replica: ReplicaId, attempt: u32, message: String },
     /// A health check finished. Answers `Effect::Check`.
@@ -233,6 +235,9 @@ pub struct RunSpec {
     /// Set for the replica of a run, whose process is never restarted.
     #[serde(rename = "once", default, skip_serializing_if = "Option::is_none")]
     pub once: Option<SingleRun>,
+    /// Set for a service with `like_docker`. Neither `ready_port` nor the readiness check decide alone then.
+    #[serde(rename = "docker", default, skip_serializing_if = "Option::is_none")]
+    pub docker: Option<Box<crate::docker::DockerRunSpec>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 //!
 //! The `serde` names are the stored format. They never change, whatever the Rust names do.
 
-use bellows_types::app::StandbyTerms;
+use bellows_types::app::{DockerState, StandbyTerms};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AppId, LastOrder, Leadership, ReplicaId, RevisionNumber, SpecDigest};
@@ -44,6 +44,8 @@ pub enum Record {
         reason: Reason,
         #[serde(rename = "obeyed")]
         order: LastOrder,
+        #[serde(rename = "predecessor", default, skip_serializing_if = "Option::is_none")]
+        predecessor: Option<Box<DockerState>>,
     },
     #[serde(rename = "Parked")]
     Parked {

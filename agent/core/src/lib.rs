@@ -44,6 +44,7 @@ mod compact;
 pub mod config;
 pub mod core;
 mod demand;
+pub mod docker;
 pub mod effect;
 mod freeze;
 pub mod health;

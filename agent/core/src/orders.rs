@@ -101,8 +101,8 @@ impl AgentCore {
     fn obey(&mut self, now: Timestamp, id: LastOrder, order: Order, reserved: &mut Reserved) -> Result<(), Rejection> {
         let Order { replica, action, reason, .. } = order;
         match action {
-            OrderAction::Start { app, revision, digest } => {
-                let start = AcceptedStart { replica, app, revision, digest, reason, order: id };
+            OrderAction::Start { app, revision, digest, predecessor } => {
+                let start = AcceptedStart { replica, app, revision, digest, reason, order: id, predecessor };
                 self.start_replica(now, start, reserved)
             }
             OrderAction::Standby(terms) => self.order_standby(now, id, replica, *terms),

@@ -40,6 +40,7 @@ enum NextAction {
 
 impl AgentCore {
     pub(crate) fn reconcile(&mut self, now: Timestamp, id: ReplicaId) {
+        self.update_docker_readiness(now, id);
         if let Some(replica) = self.replicas.get_mut(&id) {
             replica.observed.was_ready |= replica.is_ready();
         }

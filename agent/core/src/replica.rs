@@ -1,6 +1,7 @@
 //! One replica: its desired state, written only by orders, and its observed state, written only by events of the runtime.
 
 use crate::activity::ActivityTracker;
+use crate::docker::Listeners;
 use crate::effect::ReplicaEndpoint;
 use crate::health::{Probe, ProbeTracker};
 use crate::ids::{AppId, LastOrder, ReplicaId, RevisionNumber, SpecDigest};
@@ -10,6 +11,7 @@ use crate::report::{Activity, ExitStatus, Lifecycle, Reason, ReplicaReport, Term
 use crate::standby::Standby;
 use crate::startup_cpu::StartupCpu;
 use crate::units::{Millis, Timestamp};
+use bellows_types::app::DockerState;
 use bellows_types::reason::ROOM;
 
 pub(crate) const SCRATCH_REMEDY: &str = "raise `resources.scratch`, set `resources.scratch_on: disk`, or add a volume";
@@ -38,6 +40,8 @@ pub(crate) struct DesiredState {
     pub(crate) stop: Option<StopRequest>,
     /// A conditional stop that waits for a fresh measurement. Not persisted: it ends with its session.
     pub(crate) stop_if_idle: Option<ConditionalStop>,
+    /// What it must offer before it is ready for the first time. See [`crate::docker`].
+    pub(crate) predecessor: Option<Box<DockerState>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,8 +91,10 @@ pub(crate) struct ObservedState {
     pub(crate) consecutive_crashes: u32,
     pub(crate) phase: Phase,
     pub(crate) address: String,
-    /// The app listens on its port, or has none.
+    /// The app listens on its port, or has none. With `like_docker` this alone makes the attempt ready.
     pub(crate) listening: bool,
+    /// Known only with `like_docker`.
+    pub(crate) listeners: Listeners,
     pub(crate) probes: ProbeTracker,
     pub(crate) startup_cpu: StartupCpu,
     /// It was started or woken although the CPU of its node was reserved, and that is still so.
@@ -151,19 +157,20 @@ pub(crate) struct AcceptedStart {
     pub(crate) digest: SpecDigest,
     pub(crate) reason: Reason,
     pub(crate) order: LastOrder,
+    pub(crate) predecessor: Option<Box<DockerState>>,
 }
 
 impl AcceptedStart {
     pub(crate) fn record(self) -> Record {
-        let Self { replica, app, revision, digest, reason, order } = self;
-        Record::Ordered { replica, app, revision, digest, reason, order }
+        let Self { replica, app, revision, digest, reason, order, predecessor } = self;
+        Record::Ordered { replica, app, revision, digest, reason, order, predecessor }
     }
 }
 
 impl ManagedReplica {
     pub(crate) fn new(now: Timestamp, start: AcceptedStart, spec: RunSpec) -> Self {
-        let AcceptedStart { replica: id, app, revision, digest, reason, order } = start;
-        let desired = DesiredState { last_order: order, parked: false, stop: None, stop_if_idle: None };
+        let AcceptedStart { replica: id, app, revision, digest, reason, order, predecessor } = start;
+        let desired = DesiredState { last_order: order, parked: false, stop: None, stop_if_idle: None, predecessor };
         let observed = ObservedState {
             attempt: 1,
             consecutive_crashes: 0,
@@ -171,6 +178,7 @@ impl ManagedReplica {
             phase: Phase::New,
             address: String::new(),
             listening: false,
+            listeners: Listeners::default(),
             probes: ProbeTracker::default(),
             startup_cpu: StartupCpu::EndedAt(now),
             borrows_cpu: reason.borrows_cpu(),
@@ -193,7 +201,8 @@ impl ManagedReplica {
         self.observed.phase = Phase::Running;
         self.observed.address = address;
         self.observed.started_at = started_at;
-        self.observed.listening = self.spec.ready_port.is_none();
+        self.observed.listening = self.spec.ready_port.is_none() && self.spec.docker.is_none();
+        self.observed.listeners = Listeners::default();
         self.observed.was_ready = false;
         self.observed.frozen = false;
         self.observed.commands = 0;
@@ -213,7 +222,8 @@ impl ManagedReplica {
     /// Ready: running, past its startup check, and passing its readiness check. Without a readiness check it must listen.
     pub(crate) fn is_ready(&self) -> bool {
         let (observed, health) = (&self.observed, &self.spec.health);
-        let available = observed.probes.readiness(health).unwrap_or(observed.listening);
+        let of_check = observed.probes.readiness(health).filter(|_| self.spec.docker.is_none());
+        let available = of_check.unwrap_or(observed.listening);
         observed.phase == Phase::Running && observed.probes.has_started(health) && available
     }
 
@@ -260,6 +270,7 @@ impl ManagedReplica {
             reason: self.reason.clone(),
             activity: Activity::default(),
             standby: self.standby_report(),
+            docker: self.docker_state().map(Box::new),
             warnings: self.warnings(),
             // The agent itself ends standby replicas for a wake, which owns that room.
             stops_for_room: !self.is_asleep()
@@ -286,7 +297,7 @@ impl ManagedReplica {
         };
         let full =
             state.map(|state| Reason::new("scratch_full", format!("its writable layer {state}; {SCRATCH_REMEDY}")));
-        of_check.chain(full).collect()
+        of_check.chain(full).chain(self.private_port_warning()).collect()
     }
 
     fn report_process(&self, now: Timestamp, report: &mut ReplicaReport) {

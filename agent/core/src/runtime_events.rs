@@ -1,9 +1,11 @@
 //! Events of the runtime and the ingress: attempts that start, answer, work, exit and are restarted.
 
+use bellows_types::app::DockerHealth;
 use bellows_types::reason::{CHECK_PENDING, EXITED};
 
 use crate::activity::ActivityTracker;
 use crate::core::AgentCore;
+use crate::docker::DockerRunSpec;
 use crate::effect::Effect;
 use crate::health::{CheckOutcome, Probe, ProbeTracker, ProbeVerdict};
 use crate::ids::ReplicaId;
@@ -13,8 +15,8 @@ use crate::report::{ExitStatus, Reason};
 use crate::startup_cpu::StartupCpu;
 use crate::units::{Millis, Timestamp};
 
-/// Checks that fail for this long after a start are not worth a warning.
-const QUIET_START: Millis = Millis(5_000);
+/// Checks that fail and ports that are closed for this long after a start are normal.
+pub(crate) const QUIET_START: Millis = Millis(5_000);
 
 impl AgentCore {
     pub(crate) fn launched(&mut self, now: Timestamp, id: ReplicaId, attempt: u32, address: String) {
@@ -33,9 +35,12 @@ impl AgentCore {
         self.mark_changed(id);
     }
 
-    /// Asks for `Input::Listening` if listening decides whether the replica is ready.
+    /// Asks for news about its ports, if they decide whether the replica is ready.
     pub(crate) fn watch_port(&mut self, id: ReplicaId) {
         let Some(replica) = self.replicas.get(&id) else { return };
+        if replica.spec.docker.is_some() {
+            return self.effects.push(Effect::WatchListeners { replica: id, attempt: replica.observed.attempt });
+        }
         let has_readiness_check = replica.spec.health.readiness.is_some();
         if let (Some(port), None, false) = (replica.spec.ready_port, &replica.desired.stop, has_readiness_check) {
             let (attempt, listening) = (replica.observed.attempt, replica.observed.listening);
@@ -84,13 +89,17 @@ impl AgentCore {
         if replica.is_loading_in_background(now) {
             replica.observed.probes.extend_start(&replica.spec.health, now);
         }
+        let is_pending = match replica.docker_state() {
+            Some(state) => state.health == Some(DockerHealth::Starting),
+            None => !replica.observed.was_ready,
+        };
         let observed = &mut replica.observed;
         observed.check_warning.take_if(|(warned, _)| *warned == probe);
         let warning = |code, text: &str| Some((probe, Reason::new(code, format!("its {} check {text}", probe.name()))));
         match &outcome {
             CheckOutcome::PassedWithWarning(text) => observed.check_warning = warning("redirect", text),
             // With a long period, the check counts as failed only after minutes.
-            CheckOutcome::Failed(text) if !observed.was_ready && now - observed.started_at >= QUIET_START => {
+            CheckOutcome::Failed(text) if is_pending && now - observed.started_at >= QUIET_START => {
                 observed.check_warning = warning(CHECK_PENDING, &format!("has not passed yet: {text}"))
             }
             _ => {}
@@ -187,7 +196,9 @@ impl AgentCore {
         }
         match self.replicas.get(&id).and_then(|replica| replica.desired.stop.clone()) {
             Some(stop) => self.end(now, id, exit, stop.reason),
-            None if self.runs_once(id) => self.end(now, id, exit, Reason::new(EXITED, self.describe_exit(id, exit))),
+            None if self.runs_once(id) || self.stays_stopped(id, exit) => {
+                self.end(now, id, exit, Reason::new(EXITED, self.describe_exit(id, exit)))
+            }
             None => self.crashed(now, id, exit, self.describe_exit(id, exit)),
         }
     }
@@ -200,6 +211,11 @@ impl AgentCore {
 
     fn runs_once(&self, id: ReplicaId) -> bool {
         self.replicas.get(&id).is_some_and(|replica| replica.spec.once.is_some())
+    }
+
+    fn stays_stopped(&self, id: ReplicaId, exit: ExitStatus) -> bool {
+        let Some(replica) = self.replicas.get(&id) else { return false };
+        replica.spec.docker.as_ref().is_some_and(|rules| rules.stays_stopped(replica.observed.attempt, exit))
     }
 
     /// Returns the exit, with the failed health check if that ended the attempt.
@@ -229,7 +245,9 @@ impl AgentCore {
         let was_stable = has_worked && replica.has_process() && now - observed.started_at >= stable_after;
         let crashes = if was_stable { 1 } else { replica.observed.consecutive_crashes + 1 };
         replica.observed.consecutive_crashes = crashes;
-        if crashes >= max_crashes {
+        // A new replica would count its restarts from zero.
+        let is_counted = replica.spec.docker.as_deref().is_some_and(DockerRunSpec::limits_restarts);
+        if crashes >= max_crashes && (!is_counted || exit == ExitStatus::NotStarted) {
             // An app that returns 0 has not crashed, unless a health check ended it.
             let finished = exit == ExitStatus::Code(0) && description == exit.to_string();
             let reason = match finished {

@@ -11,7 +11,15 @@ const ORDER: LastOrder =
 
 fn check(what: &str) -> Option<Check> {
     let (initial_delay, period) = (Millis(100), Millis(1_000));
-    Some(Check { what: what.to_owned(), initial_delay, period, successes: 1, failures: 3, kind: None })
+    Some(Check {
+        what: what.to_owned(),
+        initial_delay,
+        period,
+        successes: 1,
+        failures: 3,
+        kind: None,
+        start_period: None,
+    })
 }
 
 fn spec() -> RunSpec {
@@ -21,6 +29,7 @@ fn spec() -> RunSpec {
         ready_port: Some(80),
         all_ports: false,
         once: None,
+        docker: None,
         has_volumes: false,
         stop_grace: Millis(10_000),
         on_disconnect: DisconnectPolicy::StopAfter(Millis(60_000)),
@@ -63,6 +72,18 @@ fn specs() {
 }
 
 #[test]
+fn rules_of_docker() {
+    let restart = bellows_types::app::RestartPolicy::OnFailure { max_restarts: Some(2) };
+    let rules =
+        bellows_agent_core::docker::DockerRunSpec { restart, declared_ports: vec![80], exposed_ports: vec![81] };
+    let line = r#"{"restart":{"OnFailure":{"max_restarts":2}},"declared_ports":[80],"exposed_ports":[81]}"#;
+    assert_eq!(serde_json::to_string(&rules).expect("it can be encoded"), line);
+    let state =
+        bellows_types::app::DockerState { ports: vec![80], health: Some(bellows_types::app::DockerHealth::Healthy) };
+    assert_eq!(serde_json::to_string(&state).expect("it can be encoded"), r#"{"ports":[80],"health":"Healthy"}"#);
+}
+
+#[test]
 fn orders() {
     let (replica, order) = (REPLICA, ORDER);
     let reason = Reason::new("least_loaded", "it has the most room");
@@ -73,6 +94,7 @@ fn orders() {
         digest: DIGEST,
         reason: reason.clone(),
         order,
+        predecessor: None,
     };
     check_line(
         &ordered,

@@ -8,8 +8,8 @@ use bellows_image::Image;
 use bellows_proto::node::call_reply::Body;
 use bellows_proto::node::{ExecCall, Started};
 use bellows_proto::types::{self, NotExecuted};
+use bellows_runtime::ContainerSpec;
 use bellows_runtime::handle::{Error, ExecProcess, ExecStdio, TerminalSize};
-use bellows_runtime::{ContainerSpec, User};
 use bellows_types::error_chain;
 use nix::errno::Errno;
 
@@ -150,7 +150,7 @@ fn apply_options(spec: &mut ContainerSpec, image: &Image, execution: types::Exec
         let user = image.user(&execution.user);
         let user = user.map_err(|source| ExecError::User { user: execution.user, source })?;
         set_variable(&mut spec.env, "HOME", &user.home);
-        spec.user = User { uid: user.uid, gid: user.gid, groups: user.groups };
+        spec.user = crate::replicas::launch::process_user(user);
     }
     for (name, value) in execution.env {
         set_variable(&mut spec.env, &name, &value);

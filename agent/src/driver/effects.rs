@@ -66,6 +66,7 @@ impl Driver {
             Effect::WatchPort { replica, attempt, port, listening } => {
                 self.ports.add(replica, attempt, port, listening)
             }
+            Effect::WatchListeners { replica, attempt } => self.ports.add_all_ports(replica, attempt),
             Effect::WatchBusyMark { replica, attempt } => {
                 self.queue.push_urgent(Job::WatchBusyMark { replica, attempt })
             }

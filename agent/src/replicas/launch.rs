@@ -38,7 +38,7 @@ pub(crate) fn container_spec(
         args: command_line(app, image),
         env: environment(replica, node, app, image, &user.home),
         working_dir: working_dir.map_or_else(|| PathBuf::from("/"), PathBuf::from),
-        user: User { uid: user.uid, gid: user.gid, groups: user.groups },
+        user: process_user(user),
         limits: container_limits(app),
         egress: app.egress,
         egress_to: egress_targets(&app.egress_to),
@@ -57,6 +57,12 @@ pub(crate) fn container_spec(
         sysctls: options.sysctls.into_iter().collect(),
         ..ContainerSpec::new(id, image.root.clone(), &[])
     })
+}
+
+/// Repeats the primary group among the others, as `login` and Docker do. A setgid program cannot drop it then.
+pub(crate) fn process_user(ImageUser { uid, gid, mut groups, .. }: ImageUser) -> User {
+    groups.insert(0, gid);
+    User { uid, gid, groups }
 }
 
 pub(crate) fn egress_targets(rules: &[EgressRule]) -> Vec<EgressTarget> {

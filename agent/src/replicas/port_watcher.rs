@@ -1,5 +1,7 @@
 //! Detects when an app listens on its port. The kernel has no event for this, so one thread polls: every millisecond while an app starts,
 //! because a poll costs about a microsecond and the first request waits for it, and once a second afterwards.
+//!
+//! A list of all ports costs far more. Its polls slow down with the replica's age, from the same first interval to the same last one.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -7,8 +9,10 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use bellows_agent_core::docker::Listeners;
 use bellows_agent_core::{Input, ReplicaId};
 use bellows_runtime::ContainerId;
+use bellows_runtime::handle::Error as RuntimeError;
 use tokio::sync::mpsc;
 
 use super::containers::{ContainerRuntime, container_id};
@@ -23,6 +27,23 @@ const LISTENING_INTERVAL: Duration = Duration::from_secs(1);
 /// A port that stays closed is reported after this time, and examined again at this interval.
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_NAMED_PORTS: usize = 5;
+/// The pause between two lists of all ports is the age of the watch divided by this.
+const AGE_DIVISOR: u32 = 32;
+
+enum PortWatch {
+    One(WatchedPort),
+    All(WatchedListeners),
+}
+
+struct WatchedListeners {
+    replica: ReplicaId,
+    attempt: u32,
+    id: ContainerId,
+    /// What the core was told last.
+    listeners: Listeners,
+    since: Instant,
+    next_poll: Instant,
+}
 
 struct WatchedPort {
     replica: ReplicaId,
@@ -43,7 +64,7 @@ pub(crate) struct PortWatcher {
 
 #[derive(Default)]
 struct WatcherState {
-    added: Vec<WatchedPort>,
+    added: Vec<PortWatch>,
     closed: bool,
 }
 
@@ -54,7 +75,19 @@ impl PortWatcher {
         let id = container_id(replica, attempt);
         let watched =
             WatchedPort { replica, attempt, id, port, listening, changed_at: now, next_poll: now, diagnosed_at: now };
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).added.push(watched);
+        self.push(PortWatch::One(watched));
+    }
+
+    /// Sends an event whenever the app has opened or closed a port.
+    pub(crate) fn add_all_ports(&self, replica: ReplicaId, attempt: u32) {
+        let now = Instant::now();
+        let id = container_id(replica, attempt);
+        let listeners = Listeners::default();
+        self.push(PortWatch::All(WatchedListeners { replica, attempt, id, listeners, since: now, next_poll: now }));
+    }
+
+    fn push(&self, watch: PortWatch) {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).added.push(watch);
         self.changed.notify_one();
     }
 
@@ -64,7 +97,7 @@ impl PortWatcher {
     }
 
     /// Waits until `until` or until a port is added. Returns the added ports, or `None` once the watcher is closed.
-    fn wait(&self, until: Option<Instant>) -> Option<Vec<WatchedPort>> {
+    fn wait(&self, until: Option<Instant>) -> Option<Vec<PortWatch>> {
         let unchanged = |state: &mut WatcherState| state.added.is_empty() && !state.closed;
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let mut state = match until {
@@ -85,14 +118,53 @@ pub(crate) fn start(
     failure: &FailureSignal,
 ) -> std::io::Result<JoinHandle<()>> {
     let run = move || {
-        let mut ports: Vec<WatchedPort> = Vec::new();
-        while let Some(added) = watcher.wait(ports.iter().map(|port| port.next_poll).min()) {
-            ports.extend(added);
+        let mut watches: Vec<PortWatch> = Vec::new();
+        while let Some(added) = watcher.wait(watches.iter().map(PortWatch::next_poll).min()) {
+            watches.extend(added);
             let now = Instant::now();
-            ports.retain_mut(|port| port.next_poll > now || port.poll(&*containers, &events));
+            watches.retain_mut(|watch| match watch {
+                _ if watch.next_poll() > now => true,
+                PortWatch::One(port) => port.poll(&*containers, &events),
+                PortWatch::All(listeners) => listeners.poll(&*containers, &events),
+            });
         }
     };
     failure.spawn_thread("readiness", run)
+}
+
+impl PortWatch {
+    fn next_poll(&self) -> Instant {
+        match self {
+            Self::One(port) => port.next_poll,
+            Self::All(listeners) => listeners.next_poll,
+        }
+    }
+}
+
+impl WatchedListeners {
+    /// Returns false when the container has exited.
+    fn poll(&mut self, containers: &dyn ContainerRuntime, events: &mpsc::Sender<DriverEvent>) -> bool {
+        let now = Instant::now();
+        self.next_poll = now + ((now - self.since) / AGE_DIVISOR).clamp(STARTING_INTERVAL, LISTENING_INTERVAL);
+        let addresses = match containers.listeners(&self.id) {
+            Ok(addresses) => addresses,
+            Err(RuntimeError::HasEnded(_) | RuntimeError::NoSuchContainer(_)) => return false,
+            // A port that the leader never hears of would stay refused, so the next poll tries again.
+            Err(error) => {
+                tracing::debug!(id = %self.id, %error, "cannot list the ports of a replica");
+                return true;
+            }
+        };
+        let (private, reachable): (Vec<_>, Vec<_>) = addresses.iter().partition(|address| address.ip().is_loopback());
+        let ports = |addresses: Vec<&SocketAddr>| addresses.into_iter().map(SocketAddr::port).collect();
+        let listeners = Listeners { reachable: ports(reachable), private: ports(private) };
+        if listeners == self.listeners {
+            return true;
+        }
+        self.listeners.clone_from(&listeners);
+        let input = Input::ListenersChanged { replica: self.replica, attempt: self.attempt, listeners };
+        events.blocking_send(DriverEvent::Core(input)).is_ok()
+    }
 }
 
 impl WatchedPort {

@@ -1,10 +1,12 @@
 //! Conversions of the controller's messages. The shared types bring their own (`bellows-types`).
 
+use bellows_agent_core::docker::DockerRunSpec;
+use bellows_agent_core::health::StartPeriod;
 use bellows_agent_core::input::{RunSpec, SingleRun};
 use bellows_agent_core::{Check, CheckKind, Fence, Health, Millis, Order, ReplicaId, SessionId, SpecDigest};
 use bellows_proto::types::check::How;
 use bellows_proto::{node as wire, types};
-use bellows_types::app::DisconnectPolicy;
+use bellows_types::app::{DisconnectPolicy, DockerRules};
 use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_required, required};
 
 /// Ends the session in which the message arrived.
@@ -65,7 +67,14 @@ pub(crate) fn run_spec(spec: &types::AppSpec) -> RunSpec {
             Some(length) => DisconnectPolicy::StopAfter(Millis(length)),
             None => DisconnectPolicy::KeepRunning,
         },
-        health: spec.health.as_ref().map(health_checks).unwrap_or_default(),
+        health: health_checks(spec),
+        docker: spec.like_docker.clone().map(DockerRules::from).map(|rules| {
+            Box::new(DockerRunSpec {
+                restart: rules.restart,
+                declared_ports: spec.ports.iter().flat_map(|port| u16::try_from(port.port)).collect(),
+                exposed_ports: rules.exposed_ports,
+            })
+        }),
         all_ports: spec.all_ports,
         once: single_run(spec),
         has_volumes: single_run(spec).is_none()
@@ -78,8 +87,13 @@ pub(crate) fn single_run(spec: &types::AppSpec) -> Option<SingleRun> {
     Some(if run.interactive { SingleRun::Interactive } else { SingleRun::Program })
 }
 
-fn health_checks(health: &types::Health) -> Health {
-    let convert = |check: &Option<types::Check>| check.as_ref().map(health_check);
+fn health_checks(spec: &types::AppSpec) -> Health {
+    let Some(health) = &spec.health else { return Health::default() };
+    let start_period = spec.like_docker.as_ref().map(|rules| StartPeriod {
+        length: Millis(rules.start_period_ms()),
+        interval: Millis(rules.start_interval_ms()),
+    });
+    let convert = |check: &Option<types::Check>| check.as_ref().map(|check| health_check(check, start_period));
     Health {
         startup: convert(&health.startup),
         liveness: convert(&health.liveness),
@@ -97,8 +111,9 @@ fn describe_check(check: &types::Check) -> String {
     }
 }
 
-fn health_check(check: &types::Check) -> Check {
+fn health_check(check: &types::Check, start_period: Option<StartPeriod>) -> Check {
     Check {
+        start_period,
         what: describe_check(check),
         initial_delay: Millis(check.initial_delay_ms),
         period: Millis(check.period_ms),

@@ -4,7 +4,15 @@ use super::*;
 
 fn check(successes: u32, failures: u32) -> Option<Check> {
     let what = "GET /".to_owned();
-    Some(Check { what, initial_delay: Millis(500), period: Millis(1_000), successes, failures, kind: None })
+    Some(Check {
+        what,
+        initial_delay: Millis(500),
+        period: Millis(1_000),
+        successes,
+        failures,
+        kind: None,
+        start_period: None,
+    })
 }
 
 fn failed() -> CheckOutcome {

@@ -69,6 +69,10 @@ pub struct RoutedApp {
     /// Apps of other tenants that may call it.
     pub allow: Vec<String>,
     pub names: AppNames,
+    /// A ready replica need not listen on the declared ports.
+    pub is_like_docker: bool,
+    /// Ports that are known to be closed. See [`ALL_PORTS`](bellows_types::app::docker::ALL_PORTS).
+    pub refused_ports: Vec<u16>,
     pub has_access_log: bool,
     pub sticky: Option<bellows_types::app::Sticky>,
     pub volumes: VolumeRoute,

@@ -201,7 +201,10 @@ impl Harness {
         self.leader.counter += 1;
         let replica = ReplicaId { fence: self.leader.fence, counter: self.leader.counter };
         let (digest, _) = spec(which);
-        self.order(replica, OrderAction::Start { app: AppId(1), revision: RevisionNumber(1), digest })
+        self.order(
+            replica,
+            OrderAction::Start { app: AppId(1), revision: RevisionNumber(1), digest, predecessor: None },
+        )
     }
 
     fn order_any(&mut self, which: u8, action: OrderAction) -> Result<(), String> {

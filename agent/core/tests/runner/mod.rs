@@ -73,6 +73,11 @@ impl Runner {
             "exited" => Input::Exited { replica: replica(1), attempt: number(2), exit: exit(words[3]) },
             "layer-full" => Input::FailedWithFullScratch { replica: replica(1), attempt: number(2) },
             "listening" => Input::Listening { replica: replica(1), attempt: number(2), listening: words[3] == "yes" },
+            "listeners" => Input::ListenersChanged {
+                replica: replica(1),
+                attempt: number(2),
+                listeners: parse::listeners(&words[3..]),
+            },
             "checked" => Input::Checked {
                 replica: replica(1),
                 attempt: number(2),

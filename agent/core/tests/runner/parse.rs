@@ -1,5 +1,7 @@
 //! The words of a script.
 
+use bellows_agent_core::docker::{DockerRunSpec, Listeners};
+use bellows_agent_core::health::StartPeriod;
 use bellows_agent_core::input::SingleRun;
 use bellows_agent_core::input::{FoundAttempt, FoundState, ReplicaSample, UsageCounters};
 use bellows_agent_core::traffic::Demand;
@@ -8,7 +10,7 @@ use bellows_agent_core::{
     OrderAction, OrderSequence, Probe, Reason, ReplicaId, Resources, RevisionNumber, RunSpec, SessionId, SpecDigest,
     Timestamp,
 };
-use bellows_types::app::{StandbyMode, StandbyTerms, WarmUpRequest};
+use bellows_types::app::{DockerHealth, DockerState, RestartPolicy, StandbyMode, StandbyTerms, WarmUpRequest};
 use bellows_types::capacity::AppBooking;
 use bellows_types::reason::{BORROWED_CPU, ROOM};
 
@@ -90,11 +92,12 @@ pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample
 
 /// `orders FENCE SESSION SEQUENCE:VERB:REPLICA[:SPEC[:APP]] ...`; specs: `web` has a port, `job` has none, `brief` stops without a leader, `huge` exceeds the capacity, `fit` has health checks,
 /// `large` has a port, 100 MiB and a liveness check, `database` is `brief` with a volume and 100 MiB.
+/// `compose` follows Docker, with one restart. `replace` starts a successor of a healthy replica that listens on port 80.
 /// `standby` and `wake` take the terms `frozen`, `warm`, `data` and `yields` in place of a spec.
 pub fn orders(words: &[&str]) -> Input {
     let orders: Vec<Order> = words[3..].iter().map(|word| order(word)).collect();
     // Only where it is used, so that the other snapshots stay short.
-    let checked = ["fit", "large", "database", "once", "shell"]
+    let checked = ["fit", "large", "database", "once", "shell", "compose"]
         .into_iter()
         .filter(|name| words.iter().any(|word| word.contains(name)));
     let specs =
@@ -147,10 +150,12 @@ pub fn allowances(words: &[&str]) -> Input {
 fn order(word: &str) -> Order {
     let parts: Vec<&str> = word.split(':').collect();
     let action = match parts[1] {
-        "start" | "borrow" => OrderAction::Start {
+        "start" | "borrow" | "replace" => OrderAction::Start {
             app: parts.get(4).map_or(AppId(1), |word| app(word)),
             revision: RevisionNumber(1),
             digest: digest(parts[3]),
+            predecessor: (parts[1] == "replace")
+                .then(|| Box::new(DockerState { ports: vec![80], health: Some(DockerHealth::Healthy) })),
         },
         "standby" => OrderAction::Standby(terms(&parts[3..])),
         "wake" => OrderAction::Wake(terms(&parts[3..])),
@@ -196,6 +201,19 @@ fn spec(name: &str) -> RunSpec {
     if name == "database" {
         return RunSpec { resources: spec("large").resources, has_volumes: true, ..spec("brief") };
     }
+    if name == "compose" {
+        let restart = RestartPolicy::OnFailure { max_restarts: Some(1) };
+        let docker =
+            Some(Box::new(DockerRunSpec { restart, declared_ports: vec![5_005, 80], exposed_ports: Vec::new() }));
+        let start_period = Some(StartPeriod { length: Millis(3_000), interval: Millis(1_000) });
+        let readiness = health().readiness.map(|check| Check { start_period, ..check });
+        return RunSpec {
+            docker,
+            health: Health { readiness, ..Health::default() },
+            ready_port: Some(5_005),
+            ..spec("web")
+        };
+    }
     if name == "large" {
         let health = Health { liveness: health().liveness, ..Health::default() };
         return RunSpec { resources: resources(100, 100 << 20), health, stop_grace: Millis(5_000), ..spec("web") };
@@ -208,6 +226,7 @@ fn spec(name: &str) -> RunSpec {
         stop_grace: Millis(500),
         has_volumes: false,
         all_ports: false,
+        docker: None,
         once: match name {
             "once" => Some(SingleRun::Program),
             "shell" => Some(SingleRun::Interactive),
@@ -225,7 +244,7 @@ fn spec(name: &str) -> RunSpec {
 fn health() -> Health {
     let check = |what: &str, delay| {
         let (what, initial_delay, period) = (what.to_owned(), Millis(delay), Millis(2_000));
-        Some(Check { what, initial_delay, period, successes: 1, failures: 2, kind: None })
+        Some(Check { what, initial_delay, period, successes: 1, failures: 2, kind: None, start_period: None })
     };
     Health {
         startup: check("TCP port 80", 0),
@@ -239,4 +258,10 @@ pub fn probe(word: &str) -> Probe {
         .into_iter()
         .find(|probe| probe.name() == word)
         .expect("startup, liveness or readiness")
+}
+
+/// Ports, those on a loopback address as `lo:PORT`.
+pub fn listeners(words: &[&str]) -> Listeners {
+    let private = words.iter().filter_map(|word| word.strip_prefix("lo:")).flat_map(str::parse).collect();
+    Listeners { reachable: words.iter().flat_map(|word| word.parse()).collect(), private }
 }

@@ -69,6 +69,7 @@ pub fn show_effect(effect: &Effect) -> String {
         Effect::LearnPages { replica, attempt } => format!("learn the pages of {replica}.{attempt}"),
         Effect::Launch { replica, attempt, .. } => format!("launch {replica}.{attempt}"),
         Effect::WatchPort { replica, attempt, port, .. } => format!("watch {replica}.{attempt} port {port}"),
+        Effect::WatchListeners { replica, attempt } => format!("watch all ports of {replica}.{attempt}"),
         Effect::WatchBusyMark { replica, attempt } => format!("watch the busy mark of {replica}.{attempt}"),
         Effect::Check { replica, attempt, probe } => format!("check {replica}.{attempt} {}", probe.name()),
         Effect::Freeze { replica, attempt, frozen, request } => {
@@ -125,6 +126,9 @@ fn show_replica(r: &ReplicaReport) -> String {
     let mut text = format!("{}.{} {:?}", r.id, r.attempt, r.lifecycle);
     if r.ready {
         text.push_str(" ready");
+    }
+    if let Some(state) = &r.docker {
+        write!(text, " {:?} {:?}", state.ports, state.health).expect("writing to a string succeeds");
     }
     if r.parked {
         text.push_str(" parked");
