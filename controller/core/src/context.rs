@@ -123,13 +123,17 @@ impl LeaderContext<'_> {
 }
 
 impl<'a> ClusterView<'a> {
-    /// Returns whether an app is stopped because one of its volumes is being moved or restored, or for its `before_release`.
+    /// Returns whether an app has no replicas whatever it declares. [`Self::pause_cause`] lists the causes.
     pub fn is_paused(&self, app: &App) -> bool {
         self.pause_cause(app).is_some()
     }
 
     pub fn pause_cause(&self, app: &App) -> Option<&'static str> {
-        if self.has_paused_volume(app) {
+        if app.runs.is_stopped {
+            Some("an operator has stopped it")
+        } else if app.runs.has_exited {
+            Some("its program has exited")
+        } else if self.has_paused_volume(app) {
             Some("its volume is being moved or restored")
         } else if app.is_stopped_after_run() {
             Some("its data may be migrated only in part")

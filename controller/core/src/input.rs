@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{AppId, Leadership, LogIndex, NodeId, ReplicaId, SessionId, SpecDigest, Token};
 use crate::model::Model;
 use crate::model::command::Command;
-pub use crate::request::{AppRequest, Request, Requester, RunRequest};
+pub use crate::request::{AppRequest, DataFolder, ImageFacts, Request, Requester, RunRequest};
 use crate::task::{TaskId, TaskResult};
 use bellows_types::app::AppSpec;
 use bellows_types::metric_reading::MetricReading;

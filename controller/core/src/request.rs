@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_types::app::CheckTiming;
+use bellows_types::app::mounts::VolumeMount;
 use bellows_types::{AppId, AppSpec, Bytes, ClusterRange, Generation, Millis, OperationId, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -68,6 +70,12 @@ pub enum Request {
         expected: Option<Generation>,
     },
     OverrideScale(OverrideRequest),
+    /// Stops an app and its runs, or starts it again.
+    SetStopped {
+        tenant: String,
+        name: String,
+        is_stopped: bool,
+    },
     SetMetric(MetricUpdate),
     SetRebalancing(bool),
     /// Lets node pools delete servers again after a restored backup.
@@ -209,11 +217,40 @@ pub struct AppRequest {
     /// Well-known TCP ports for which the file names no protocol.
     #[serde(default)]
     pub ports_without_protocol: BTreeSet<u32>,
+    #[serde(default)]
+    pub image: ImageFacts,
+}
+
+/// What an app can take from its image.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageFacts {
+    /// The TCP ports of `EXPOSE`.
+    pub ports: Vec<u16>,
+    /// The program of `HEALTHCHECK`. Empty without one.
+    pub check: Vec<String>,
+    pub timing: CheckTiming,
+    /// The folders of `VOLUME`.
+    pub folders: Vec<DataFolder>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataFolder {
+    pub path: String,
+    /// The volume for it, if the request has `image_volumes`.
+    pub volume: Option<VolumeMount>,
+    /// The replica that runs now is known to have no files there.
+    pub is_empty: bool,
 }
 
 impl From<AppSpec> for AppRequest {
     fn from(spec: AppSpec) -> Self {
-        Self { spec, expected: None, default_memory: false, ports_without_protocol: BTreeSet::new() }
+        Self {
+            spec,
+            expected: None,
+            default_memory: false,
+            ports_without_protocol: BTreeSet::new(),
+            image: ImageFacts::default(),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The number and the rule of each invariant. `invariants` and the workloads check them.
 
-pub const INVARIANTS: [(u32, &str); 69] = [
+pub const INVARIANTS: [(u32, &str); 70] = [
     (1, "no agent accepts a lower fence after a higher one"),
     (2, "orders take effect only in the session that carries them"),
     (3, "a term has one leader"),
@@ -73,4 +73,5 @@ pub const INVARIANTS: [(u32, &str); 69] = [
     (67, "under constant demand, evictions cease"),
     (68, "without a rollback, a recreated app starts no older code than it has run, also after a failed migration"),
     (69, "a leader that is behind declares no node lost"),
+    (70, "without faults, a service that follows Docker and succeeds runs once"),
 ];

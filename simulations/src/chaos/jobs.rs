@@ -18,12 +18,17 @@ pub(crate) const JOB_SERVERS: u32 = 10;
 /// Attempts on servers that were switched off, their retries, and the releases that wait for them.
 pub(crate) const JOB_SETTLE_SECONDS: u64 = 600;
 const NAMES: [&str; 6] = ["once", "dependent", "retrying", "scheduled", "migrating", "recreating"];
+/// A third of the seeds also have these services, which follow Docker. `plain` depends on `seeder`, which exits.
+const DOCKER_NAMES: [&str; 2] = ["seeder", "plain"];
 
 pub(crate) struct JobWorkload {
     random: RandomStream,
     revision: u32,
     is_declared: bool,
     has_last_revisions: bool,
+    has_docker: bool,
+    /// How often the last revision of `seeder` has started.
+    last_seeder_runs: u32,
     /// The programs that each run has started.
     started: BTreeMap<AppId, BTreeMap<Attempt, ServerIndex>>,
     /// Those that will return 0 unless they are stopped, and when.
@@ -44,6 +49,8 @@ impl JobWorkload {
             revision: 0,
             is_declared: false,
             has_last_revisions: false,
+            has_docker: RandomStream::new(seed, "docker").permille(333),
+            last_seeder_runs: 0,
             started: BTreeMap::new(),
             succeeding: BTreeMap::new(),
             succeeded_runs: BTreeSet::new(),
@@ -51,6 +58,10 @@ impl JobWorkload {
             succeeded_images: BTreeSet::new(),
             newest_tags: BTreeMap::new(),
         }
+    }
+
+    fn all_names(&self) -> Vec<&'static str> {
+        NAMES.into_iter().chain(DOCKER_NAMES.into_iter().filter(|_| self.has_docker)).collect()
     }
 
     fn next_spec(&mut self, name: &str) -> AppSpec {
@@ -71,10 +82,13 @@ impl JobWorkload {
             "once" => job(RunLimits::default(), None),
             "retrying" => job(RunLimits { retries: 2, deadline: Some(Millis(20_000)) }, None),
             "scheduled" => job(RunLimits::default(), Some(schedule)),
+            "seeder" => AppSpec { ports: Vec::new(), like_docker: Some(Box::default()), ..base(1) },
+            "plain" => AppSpec { like_docker: Some(Box::default()), ..base(1) },
             _ => base(self.random.between(1, 5) as u32),
         };
         spec.release.recreates = name == "recreating";
         spec.release.depends_on.extend((name == "dependent").then(|| "once".to_owned()));
+        spec.release.depends_on.extend((name == "plain").then(|| "seeder".to_owned()));
         if name == "migrating" || (spec.release.recreates && self.random.permille(500)) {
             spec.release.before = Some(BeforeRelease { args: vec!["migrate".to_owned()], ..BeforeRelease::default() });
         }
@@ -90,7 +104,7 @@ impl Simulation {
     pub(crate) fn change_jobs(&mut self) {
         match self.jobs.random.below(30) as usize {
             _ if self.clients.open.contains_key(&RequestTarget::Jobs) => {}
-            _ if !std::mem::replace(&mut self.jobs.is_declared, true) => self.apply_jobs(&NAMES),
+            _ if !std::mem::replace(&mut self.jobs.is_declared, true) => self.apply_jobs(&self.jobs.all_names()),
             0 => self.apply_jobs(&NAMES[..2]),
             1 => {
                 let run = RunRequest {
@@ -102,8 +116,32 @@ impl Simulation {
                 self.request(RequestTarget::Jobs, Request::StartRun(Box::new(run)));
             }
             index if index < NAMES.len() => self.apply_jobs(&[NAMES[index]]),
+            6 if self.jobs.has_docker => self.apply_jobs(&DOCKER_NAMES),
+            index @ 7..11 if self.jobs.has_docker => {
+                let names = self.jobs.all_names();
+                let name = names[self.jobs.random.below(names.len() as u64) as usize].to_owned();
+                self.request(
+                    RequestTarget::Jobs,
+                    Request::SetStopped { tenant: "default".to_owned(), name, is_stopped: index < 9 },
+                );
+            }
             _ => {}
         }
+    }
+
+    pub(crate) fn start_seeder(&mut self, server: ServerIndex, attempt: Attempt, digest: SpecDigest) {
+        let Some(spec) = self.specs.get(&digest).filter(|spec| spec.name == "seeder") else { return };
+        let is_last = self.jobs.has_last_revisions && spec.image == format!("seeder:{}", self.jobs.revision);
+        self.jobs.last_seeder_runs += u32::from(is_last);
+        self.invariants
+            .require(self.jobs.last_seeder_runs <= 1, 70, || format!("{} runs again in {}", spec.image, attempt.0));
+        let fails = self.faults_active() && self.jobs.random.permille(300);
+        let length = self.jobs.random.between(1, 12_000);
+        self.schedule_runtime_event(
+            server,
+            length,
+            RuntimeEvent::Exits { attempt, exit: ExitStatus::Code(fails.into()) },
+        );
     }
 
     fn apply_jobs(&mut self, names: &[&str]) {
@@ -116,7 +154,7 @@ impl Simulation {
     pub(crate) fn apply_last_jobs(&mut self) {
         let has_recovered = self.clients.open.is_empty() && self.now > (self.options.fault_seconds + 60) * 1_000;
         if self.has_jobs() && has_recovered && !std::mem::replace(&mut self.jobs.has_last_revisions, true) {
-            self.apply_jobs(&NAMES);
+            self.apply_jobs(&self.jobs.all_names());
         }
     }
 
@@ -157,7 +195,8 @@ impl Simulation {
         let Some(view) = self.controllers[leader].core.view().cluster().filter(|_| self.has_jobs()) else { return };
         let Some(spec) = find_spec(view.model, app, digest) else { return };
         let migration = spec.release.before.as_ref().map(|_| spec.image.clone());
-        for awaited in spec.release.depends_on.iter().map(|job| spec.image.replace(&spec.name, job)).chain(migration) {
+        let jobs = spec.release.depends_on.iter().filter(|name| *name != "seeder");
+        for awaited in jobs.map(|job| spec.image.replace(&spec.name, job)).chain(migration) {
             let has_succeeded = self.jobs.succeeded_images.contains(&awaited);
             self.invariants
                 .require(has_succeeded, 60, || format!("{} starts before {awaited} has succeeded", spec.image));
@@ -200,7 +239,10 @@ impl Simulation {
             if settled != Settled::Yes || !app.runs.active.is_empty() || !self.jobs.has_last_revisions {
                 return Some((17, format!("{}: {settled:?}, with runs {:?}", app.current.spec.name, app.runs.active)));
             }
-            wanted += app.wanted as usize;
+            wanted += if app.current.spec.name == "seeder" { 0 } else { app.wanted as usize };
+        }
+        if self.jobs.has_docker && self.jobs.last_seeder_runs == 0 {
+            return Some((70, "the last revision of seeder has not run".to_owned()));
         }
         let running: usize = self.servers.iter().map(|server| server.runtime.processes.len()).sum();
         (running != wanted).then(|| (17, format!("{running} processes run, and {wanted} are wanted")))

@@ -112,7 +112,9 @@ impl Simulation {
         match effect {
             agent::Effect::Pull { image } => self.pull(index, image),
             agent::Effect::Launch { replica, attempt, digest, .. } => self.launch(index, (replica, attempt), digest),
-            agent::Effect::WatchPort { replica, attempt, .. } => self.watch_port(index, (replica, attempt)),
+            agent::Effect::WatchPort { replica, attempt, .. } | agent::Effect::WatchListeners { replica, attempt } => {
+                self.watch_port(index, (replica, attempt))
+            }
             agent::Effect::Sample { replica, attempt } => {
                 self.schedule_runtime_event(index, 1, RuntimeEvent::Sampled { attempt: (replica, attempt) });
             }
@@ -292,6 +294,7 @@ impl Simulation {
             process.since = self.now;
             let (app, spec) = (process.app, process.spec);
             self.start_job(index, attempt, app, spec);
+            self.start_seeder(index, attempt, spec);
             self.advance_release(index, attempt, ReleaseStep::Running, spec);
             self.start_program(index, attempt, spec);
             let address = address_of(attempt);
@@ -312,7 +315,15 @@ impl Simulation {
             self.advance_release(index, attempt, ReleaseStep::Ready, spec);
         }
         let (replica, attempt) = attempt;
-        self.agent(index, [agent::Input::Listening { replica, attempt, listening: true }]);
+        let input = match self.specs.get(&spec).filter(|spec| spec.like_docker.is_some()) {
+            Some(spec) => {
+                let listeners =
+                    agent::docker::Listeners { reachable: spec.known_ports().collect(), ..Default::default() };
+                agent::Input::ListenersChanged { replica, attempt, listeners }
+            }
+            None => agent::Input::Listening { replica, attempt, listening: true },
+        };
+        self.agent(index, [input]);
     }
 
     pub(crate) fn end_process(&mut self, index: ServerIndex, attempt: Attempt, exit: agent::ExitStatus) {

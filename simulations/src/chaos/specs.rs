@@ -49,6 +49,10 @@ pub(crate) fn run_spec(spec: &AppSpec) -> agent::RunSpec {
         ready_port: spec.ports.first().map(|port| port.port),
         stop_grace: spec.stop_grace,
         on_disconnect: spec.on_disconnect,
+        docker: spec.like_docker.as_ref().map(|rules| {
+            let declared_ports = spec.ports.iter().map(|port| port.port).collect();
+            Box::new(agent::docker::DockerRunSpec { restart: rules.restart, declared_ports, exposed_ports: Vec::new() })
+        }),
         all_ports: spec.names.all_ports,
         once: spec.run_options().map(|_| agent::input::SingleRun::Program),
         has_volumes: spec.run_options().is_none() && !spec.mounts.volumes.is_empty(),
@@ -63,6 +67,7 @@ fn check(declared: &HealthCheck) -> agent::Check {
         period: declared.period,
         successes: declared.success_threshold,
         failures: declared.failure_threshold,
+        start_period: None,
         kind: Some(match declared.action {
             CheckAction::Exec { .. } => agent::health::CheckKind::Exec,
             CheckAction::Http { .. } => agent::health::CheckKind::Http,

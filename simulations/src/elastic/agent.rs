@@ -99,6 +99,7 @@ impl SimulatedNode {
             successes: 1,
             failures: 1,
             kind: None,
+            start_period: None,
         });
         run
     }

@@ -13,7 +13,7 @@ use super::defaults::{choose_protocols, with_defaults};
 use super::nodes_for_volumes::VolumePlanner;
 use super::ports::PortCheck;
 use super::{
-    AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, certificates, projects, relations,
+    AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, certificates, image_defaults, projects, relations,
     require_feature_level, signals, volume_groups,
 };
 use crate::context::ClusterView;
@@ -23,7 +23,7 @@ use crate::model::permitted::ForbiddenOption;
 use crate::model::secrets::CertificateReading;
 use crate::model::volumes::{VolumeRecord, restore_command, volume_keys};
 use crate::model::{App, object_key, with_tenant_flag};
-use crate::request::AppRequest;
+use crate::request::{AppRequest, ImageFacts};
 use crate::rules::fingerprint;
 
 pub(super) fn apply(
@@ -44,13 +44,22 @@ pub(super) fn apply(
         Some(kept) => (relations::pruned(ctx.view.model, &apps, kept)?, fingerprint(&(&requested, kept))),
         None => (BTreeSet::new(), fingerprint(&requested)),
     };
-    let declare = |AppRequest { mut spec, expected, default_memory, ports_without_protocol }| {
+    let mut notices = Vec::new();
+    let declare = |AppRequest { mut spec, expected, default_memory, ports_without_protocol, image }| {
         choose_protocols(&ctx.view, &mut spec, &ports_without_protocol);
-        complete(ctx, &mut spec, default_memory, unfit_secrets).map_err(|refusal| refusal.of_app(&spec, count))?;
+        let completed = complete(ctx, &mut spec, default_memory, unfit_secrets, &image);
+        notices.push(completed.map_err(|refusal| refusal.of_app(&spec, count))?);
         certificates::check_routes(&ctx.view, &spec, readings).map_err(|refusal| refusal.of_app(&spec, count))?;
         Ok(declaration(&ctx.view, spec, expected))
     };
-    release(ctx, apps.into_iter().map(declare).collect::<Result<_, Refusal>>()?, removed, fingerprint)
+    let declarations = apps.into_iter().map(declare).collect::<Result<_, Refusal>>()?;
+    let mut admitted = release(ctx, declarations, removed, fingerprint)?;
+    for (app, mut first) in admitted.apps.iter_mut().zip(notices) {
+        let unchanged = ctx.view.model.app_named(&app.spec).filter(|_| !app.changed);
+        first.extend(unchanged.and_then(App::stop_cause).map(|cause| cause.text));
+        app.notices.splice(..0, first);
+    }
+    Ok(admitted)
 }
 
 /// Restarts an app, or returns to a revision. Both keep a number of replicas that `bellows scale` has set.
@@ -97,13 +106,14 @@ pub(super) fn declaration(view: &ClusterView<'_>, spec: AppSpec, expected: Optio
     AppDeclaration { digest: (view.rules.spec_digest)(&spec), spec: Box::new(spec), expected }
 }
 
-/// Sets the fields that a file does not have.
+/// Sets the fields that a file does not have. Returns notices for the operator.
 fn complete(
     ctx: &AdmissionContext<'_>,
     spec: &mut AppSpec,
     default_memory: bool,
     unfit_secrets: &BTreeSet<u32>,
-) -> Result<(), Refusal> {
+    image: &ImageFacts,
+) -> Result<Vec<String>, Refusal> {
     check_permitted(ctx, spec)?;
     let current = ctx.view.model.app_named(spec).map(|app| &app.current.spec);
     if current.is_none() && spec.name == "localhost" {
@@ -125,9 +135,10 @@ fn complete(
         }
         mount.version = newest.version;
     }
+    let notices = image_defaults::complete(&ctx.view, spec, image)?;
     *spec = with_defaults(&ctx.view, std::mem::take(spec), default_memory);
     check_fields(spec)?;
-    signals::check(&ctx.view, spec)
+    signals::check(&ctx.view, spec).map(|()| notices)
 }
 
 pub(super) fn check_permitted(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result<(), Refusal> {
@@ -147,7 +158,8 @@ fn release(
     let (view, model) = (&ctx.view, ctx.view.model);
     let is_changed = |app: &AppDeclaration| {
         let has_volumes = volume_keys(&app.spec).all(|key| model.volumes.contains_key(&key));
-        !has_volumes || model.app_named(&app.spec).is_none_or(|known| !known.is_as_declared(&app.spec))
+        !has_volumes
+            || model.app_named(&app.spec).is_none_or(|known| known.runs.is_stopped || !known.is_as_declared(&app.spec))
     };
     let admit =
         |app: &AppDeclaration| AdmittedApp { spec: *app.spec.clone(), changed: is_changed(app), notices: Vec::new() };
@@ -215,7 +227,9 @@ fn provide_volumes(view: &ClusterView<'_>, apps: &mut [AdmittedApp]) -> Result<B
         let notices = provided.map_err(|refusal| refusal.of_app(specs[0], apps.len()))?;
         apps[group[0]].notices.splice(..0, notices);
     }
-    Ok(planner.into_new_volumes())
+    let new_volumes = planner.into_new_volumes();
+    projects::describe_new_volumes(view, apps, &new_volumes);
+    Ok(new_volumes)
 }
 
 /// An agent knows only the spec with which a replica was started.
@@ -298,7 +312,8 @@ fn changes(
     let description = format!("volume {} declared", volumes.keys().cloned().collect::<Vec<_>>().join(" and "));
     let first = (!volumes.is_empty()).then_some(Change::SetVolumes { volumes, description });
     let is_plain = matches!(&apps[..], [only] if only.spec.mounts == Default::default() && !only.spec.has_route_certificates() && only.spec.metrics().is_empty());
-    match (has_level && !is_plain) || !removed.is_empty() {
+    let starts = apps.iter().any(|app| view.model.app_named(&app.spec).is_some_and(|known| known.runs.is_stopped));
+    match (has_level && !is_plain) || !removed.is_empty() || starts {
         true => first.into_iter().chain([Change::ApplyApps { apps, new_volumes, removed, fingerprint }]).collect(),
         false => first.into_iter().chain(apps.into_iter().map(Change::from)).collect(),
     }

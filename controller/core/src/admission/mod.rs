@@ -6,6 +6,7 @@ mod accounts;
 mod apps;
 mod certificates;
 mod defaults;
+mod image_defaults;
 mod nodes_for_volumes;
 mod orphans;
 mod permissions;
@@ -29,6 +30,7 @@ use crate::model::apply::nearest;
 use crate::model::command::{Change, OperationStart, Outcome, Refusal};
 use crate::model::operations::{TransferSource, Work};
 use crate::model::permitted::PermittedOptions;
+use crate::model::runs::{RunChange, RunStep};
 use crate::plan::{kill, replacements};
 use crate::request::{Request, Requester};
 
@@ -118,6 +120,11 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
             Change::ScaleApp { tenant, name, replicas, expected }.into()
         }
         Request::OverrideScale(request) => Change::OverrideScale(request).into(),
+        Request::SetStopped { tenant, name, is_stopped } => {
+            require_feature_level(view, feature_level::ROLLOUTS)?;
+            let subject = model.find_app(&tenant, &name)?.id;
+            Change::Run(Box::new(RunChange { subject, step: RunStep::SetStopped(is_stopped) })).into()
+        }
         Request::SetMetric(update) => Change::SetMetric(update).into(),
         Request::Remove { tenant, name, expected } => Change::RemoveApp { tenant, name, expected }.into(),
         Request::SetNodeState { node, state } => {

@@ -63,7 +63,9 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
         Request::RestartReplica { id } => {
             view.state.replicas.get(*id).map_or(Ok(()), |replica| account.check(Apply, view.target_of(replica.app)))
         }
-        Request::Scale { tenant, name, .. } => account.check(Scale, App(tenant, name)),
+        Request::Scale { tenant, name, .. } | Request::SetStopped { tenant, name, .. } => {
+            account.check(Scale, App(tenant, name))
+        }
         Request::OverrideScale(request) => account.check(Scale, App(&request.tenant, &request.name)),
         Request::SetMetric(update) => account.check(Metric, App(&update.tenant, &update.app)),
         Request::Remove { tenant, name, .. } => account.check(Delete, App(tenant, name)),

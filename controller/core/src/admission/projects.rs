@@ -1,12 +1,16 @@
 //! Keeps changes of a project from damaging or hiding its data. Its volumes are often derived from a Compose file, not written by hand.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::{AppId, AppSpec};
+use bellows_types::reason::count;
+use bellows_types::{AppId, AppSpec, Bytes, NodeId};
 
+use super::AdmittedApp;
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::object_key;
+
+const MAX_LISTED_VOLUMES: usize = 20;
 
 pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeSet<AppId>) -> Result<(), Refusal> {
     let in_projects = || specs.iter().filter(|spec| spec.names.project.is_some());
@@ -62,4 +66,33 @@ pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
     dropped
         .map(|old| format!("{} no longer has the data of volume {}; the volume is kept", old.path, old.name))
         .collect()
+}
+
+/// Says what the new volumes of a project take, in one notice. A Compose file does not show that.
+pub(super) fn describe_new_volumes(view: &ClusterView<'_>, apps: &mut [AdmittedApp], new: &BTreeMap<String, NodeId>) {
+    let mut volumes = BTreeMap::new();
+    let mut first_user = None;
+    for (index, AdmittedApp { spec, .. }) in apps.iter().enumerate().filter(|(_, app)| app.spec.names.project.is_some())
+    {
+        for mount in &spec.mounts.volumes {
+            let Some(node) = new.get(&object_key(&spec.tenant, &mount.name)) else { continue };
+            let text =
+                format!("{} ({} at {} on {})", mount.name, Bytes(mount.size_bytes), mount.path, view.node_name(*node));
+            volumes.entry(&mount.name).or_insert((mount.size_bytes, text));
+            first_user.get_or_insert(index);
+        }
+    }
+    let Some(first_user) = first_user else { return };
+
+    let total = Bytes(volumes.values().fold(0, |sum, (size, _)| size.saturating_add(sum)));
+    let mut listed: Vec<&str> = volumes.values().take(MAX_LISTED_VOLUMES).map(|(_, text)| &**text).collect();
+    listed.extend((volumes.len() > listed.len()).then_some("and more"));
+    let notice = format!(
+        "the project gets {} for {total} of disk space: {}. A volume ties its services to its node, and holds no more \
+         than its size. To change a size, set `size` in the app file, or add `volumes: {{NAME: {{x-bellows: {{size: 20Gi}}}}}}` \
+         to the Compose file, without the project in NAME",
+        count(volumes.len() as u64, "new volume", "new volumes"),
+        listed.join(", "),
+    );
+    apps[first_user].notices.push(notice);
 }

@@ -155,9 +155,10 @@ fn volumes_of_change(ctx: &LeaderContext<'_>, change: &Change, outcome: &Outcome
 
 fn apps_and_nodes_changed(ctx: &mut LeaderContext<'_>, change: &Change, outcome: &Outcome) {
     match outcome {
-        // A new count changes the plan, but no replica's status.
+        // A new count changes the plan, but no replica's status. It may have started a stopped app.
         Outcome::App { app, .. } if matches!(change, Change::ScaleApp { .. }) => {
             ctx.state.to_plan.insert(*app);
+            ctx.state.route_changes.apps.insert(*app);
         }
         Outcome::App { app, changed, .. } if *changed => app_changed(ctx, *app),
         Outcome::Apps { changed } => changed.iter().for_each(|(app, _)| app_changed(ctx, *app)),
@@ -216,6 +217,9 @@ fn runs_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
 fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lead: Millis) {
     let spec = &declared.current.spec;
     status.evicted_at = None;
+    if declared.runs.is_stopped || declared.runs.has_exited {
+        status.opened = Default::default();
+    }
     status.run_of = declared.run.as_ref().map(|run| run.app);
     status.name.clone_from(&spec.name);
     status.tenant.clone_from(&spec.tenant);

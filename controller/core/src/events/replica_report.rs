@@ -7,8 +7,8 @@ use crate::effect::EventKind;
 use crate::events::{assignments, standby, terminated};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
 use crate::input::{Activity, ExitStatus, Lifecycle, ReplicaReadings, ReplicaReport, Termination};
-use crate::plan::bookings;
 use crate::plan::standby::{REFILL_AFTER_WAKE, postpone_refill};
+use crate::plan::{bookings, docker};
 use crate::state::allowance::ALLOWANCE;
 use crate::state::replica::{
     ObservedReplica, OwnershipStatus, PlacementRecord, Reachability, Replica, ReplicaOrigin, ReplicaSlot, Retirement,
@@ -49,7 +49,8 @@ pub fn ended(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport, e
         Some(slot) if ctx.state.replicas.at(slot).node == node => {
             // A retirement is forgotten with the connection, but the agent's journal knows that the end was ordered.
             let ordered = end.requested || ctx.state.replicas.at(slot).retirement.is_some();
-            let crashed = !ordered && end.reason.code != EXITED && end.exit != ExitStatus::Unknown;
+            let is_replaced = || docker::is_replaced_after_exit(&ctx.view(), ctx.state.replicas.at(slot));
+            let crashed = !ordered && end.exit != ExitStatus::Unknown && (end.reason.code != EXITED || is_replaced());
             if end.exit == ExitStatus::NotStarted && report.attempt <= 1 {
                 note_unused_start(ctx, slot);
             }
@@ -62,7 +63,8 @@ pub fn ended(ctx: &mut LeaderContext<'_>, node: NodeId, report: ReplicaReport, e
             if end.reason.code != ROOM {
                 bookings::keep_for_replacement(ctx, report.app, node, report.reserved);
             }
-            ctx.state.to_plan.extend(ctx.model.active_run(report.app).map(|run| run.id));
+            let has_result = end.reason.code == EXITED || ctx.model.active_run(report.app).is_some();
+            ctx.state.to_plan.extend(ctx.model.apps.get(&report.app).filter(|_| has_result).map(|app| app.id));
             terminated::remember_report(ctx, node, report, end);
         }
     }
@@ -105,6 +107,7 @@ fn note_activity(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, activity: Activ
 
 fn update(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, report: &mut ReplicaReport) {
     note_warnings(ctx, slot, &report.warnings);
+    note_opened_ports(ctx, report);
     note_activity(ctx, slot, report.activity);
     let before = ctx.state.replicas.at(slot);
     let (app, observed) = (before.app, &before.observed);
@@ -180,6 +183,14 @@ fn is_loading(view: &ClusterView<'_>, replica: &Replica, attempt: u32, readings:
     let has_routes = view.model.apps.get(&replica.app).is_some_and(|app| !app.current.spec.traffic.routes.is_empty());
     let is_called = view.state.apps.get(&replica.app).is_some_and(|status| !status.requests.ingresses.is_empty());
     !is_idle && (has_routes || is_called)
+}
+
+fn note_opened_ports(ctx: &mut LeaderContext<'_>, report: &ReplicaReport) {
+    let Some(state) = &report.docker else { return };
+    let is_wanted = ctx.model.apps.get(&report.app).is_some_and(|declared| !declared.runs.is_stopped);
+    if is_wanted && ctx.state.apps.entry(report.app).or_default().opened.add(state) {
+        ctx.state.route_changes.apps.insert(report.app);
+    }
 }
 
 fn note_warnings(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, warnings: &[Reason]) {
@@ -283,6 +294,7 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaReport) 
         standby: None,
     };
     replica.set_standby(standby::take_from(report));
+    note_opened_ports(ctx, report);
     write_observed(&mut replica.observed, report, lifecycle, ctx.now);
     replica.observed.ready_after = replica.observed.ever_ready.then_some(Millis(0));
     let slot = ctx.state.insert(replica);
@@ -370,6 +382,7 @@ fn write_observed(observed: &mut ObservedReplica, report: &mut ReplicaReport, li
         false => Timestamp(0),
     };
     observed.parked = report.parked;
+    observed.docker = report.docker.take();
     observed.address = std::mem::take(&mut report.address);
     write_readings(observed, &report.readings(), now);
 }

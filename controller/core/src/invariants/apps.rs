@@ -12,6 +12,7 @@ use crate::state::replica::{
 };
 use crate::state::scaling::ScalingState;
 use bellows_types::app::{Autoscaling, ScalingPolicy};
+use bellows_types::reason::EXITED;
 use bellows_types::units::CpuMilli;
 
 /// Neither lost, nor an orphan, nor discarded.
@@ -164,7 +165,7 @@ impl<'a> Checker<'a> {
         };
         let is_paused =
             declared.is_stopped_for_run() || declared.volume_keys().any(|key| self.view.model.is_volume_paused(&key));
-        let wanted = if is_paused { 0 } else { wanted };
+        let wanted = if is_paused || declared.runs.is_stopped || declared.runs.has_exited { 0 } else { wanted };
         if self.view.state.has_quorum && !self.view.model.observing && self.view.model.incarnation > 0 {
             self.check_surplus(id, wanted, replicas);
             self.check_missing(id, wanted, status, replicas);
@@ -268,6 +269,7 @@ impl<'a> Checker<'a> {
             || (stops_first && status.counts.stopping > 0)
             || now < self.view.state.replacement_limiter.active_until
             || status.assumed > 0
+            || (status.run_step_proposed_at.is_some() && status.terminated.iter().any(|one| one.why.code == EXITED))
             || self.view.starts_postponed_until(id).is_some()
             || self.view.model.apps.get(&id).is_some_and(|app| crate::plan::conditions::blocks_starts(&self.view, app))
             || !status.allowances.is_empty()

@@ -102,11 +102,20 @@ pub struct AppRuns {
     /// The newest revision that is recorded to have had the app's data to itself. See [`App::is_fallback_outdated`].
     #[serde(default)]
     pub data_opened_by: Option<RevisionNumber>,
+    /// An operator has stopped the app. It has no replicas and no scheduled runs until it is started or applied.
+    #[serde(default)]
+    pub is_stopped: bool,
+    /// The latest replica of the service that has exited without a restart.
+    #[serde(default)]
+    pub last_exit: Option<Box<TerminatedReplica>>,
+    /// The service has no replica because of `last_exit`, until it is started or gets another program.
+    #[serde(default)]
+    pub has_exited: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunChange {
-    /// The app for `Start`, `Skip` and `DependenciesMet`, either one for `DataOpened`, and otherwise the run.
+    /// The run for the steps from `Placed` to `Stopped`, either one for `DataOpened`, and otherwise the app.
     pub subject: AppId,
     pub step: RunStep,
 }
@@ -127,6 +136,10 @@ pub enum RunStep {
     DependenciesMet(RevisionNumber),
     /// Code of this revision may have run while no earlier revision was allowed to.
     DataOpened(RevisionNumber),
+    /// The replica of a service with `like_docker` has exited, and its restart policy lets it stay stopped.
+    ServiceExited(TerminatedReplica),
+    /// An operator stops the app, or starts it again.
+    SetStopped(bool),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,6 +201,16 @@ impl AppRuns {
         self.ended.iter().rfind(|run| run.is_declared() && run.revision >= self.count_since)
     }
 
+    /// Returns the replica whose exit keeps the service stopped.
+    pub fn exit(&self) -> Option<&TerminatedReplica> {
+        self.last_exit.as_deref().filter(|_| self.has_exited)
+    }
+
+    /// Returns whether controllers below feature level `ROLLOUTS` would lose a part of it.
+    pub fn needs_rollouts_level(&self) -> bool {
+        self.data_opened_by.is_some() || self.is_stopped || self.last_exit.is_some()
+    }
+
     /// Returns the state of a new app.
     pub(super) fn of_first(revision: &Revision) -> Self {
         let mut runs = Self::default();
@@ -199,6 +222,7 @@ impl AppRuns {
     }
 
     fn begin_program(&mut self, revision: &Revision) {
+        self.has_exited = false;
         self.waits = revision.spec.release.has_conditions();
         if self.waits || revision.spec.job().is_some() {
             self.count_since = revision.number;

@@ -3,9 +3,10 @@
 //! The first two are recorded in the log when they are met. Later starts of the revision do not wait, so an outage of a dependency
 //! never keeps an app from replacing or adding replicas.
 
-use bellows_types::Timestamp;
-use bellows_types::app::RunOptions;
+use bellows_types::app::{DockerHealth, RunOptions};
+use bellows_types::{ExitStatus, Timestamp};
 
+use super::docker;
 use super::runs::{may_start_runs, new_run, propose};
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::App;
@@ -20,7 +21,7 @@ pub fn advance(ctx: &mut LeaderContext<'_>, declared: &App) {
     let spec = &declared.current.spec;
     let is_left_to_run =
         declared.runs.before_release.is_some() || (spec.release.before.is_some() && declared.runs.has_started());
-    if !declared.runs.waits || is_left_to_run {
+    if !declared.runs.waits || is_left_to_run || declared.runs.is_stopped {
         return;
     }
     if unmet(&ctx.view(), declared).is_some() {
@@ -47,8 +48,10 @@ pub fn unmet(view: &ClusterView<'_>, declared: &App) -> Option<String> {
         return Some("all nodes to report to the new leader".to_owned());
     }
     let spec = &declared.current.spec;
+    let is_start_enough = |name| spec.like_docker.as_ref().is_some_and(|rules| rules.only_started.contains(name));
     let unmet = dependencies(view, declared).find_map(|(name, other)| {
-        let problem = other.map_or(Some("was removed"), |other| dependency_problem(view, other))?;
+        let problem =
+            other.map_or(Some("was removed"), |other| dependency_problem(view, other, is_start_enough(name)))?;
         Some(format!("{name}, which {problem}"))
     });
     // The app must not be stopped for a run that cannot start.
@@ -72,7 +75,7 @@ pub fn dependencies<'a>(
 }
 
 /// A service that its policy has scaled to zero counts as ready, because a call wakes it.
-fn dependency_problem(view: &ClusterView<'_>, other: &App) -> Option<&'static str> {
+fn dependency_problem(view: &ClusterView<'_>, other: &App, is_start_enough: bool) -> Option<&'static str> {
     if other.current.spec.job().is_some() {
         return (!other.runs.has_succeeded()).then_some("has not completed");
     }
@@ -81,9 +84,18 @@ fn dependency_problem(view: &ClusterView<'_>, other: &App) -> Option<&'static st
         _ if other.runs.waits || view.needs_trial(other) || view.stop_reason(other).is_some() => {
             Some("does not run its newest revision yet")
         }
+        _ if other.runs.is_stopped => Some("is stopped"),
+        _ if other.runs.has_exited => {
+            let has_succeeded = other.runs.exit().is_some_and(|ended| ended.exit == ExitStatus::Code(0));
+            (!has_succeeded && !is_start_enough).then_some("has failed")
+        }
         _ if view.is_paused(other) => Some("is stopped for a moment"),
         0 => view.bounds(other).is_none().then_some("is scaled to 0 replicas"),
-        _ => (ready == 0).then_some("is not ready"),
+        _ if is_start_enough && other.current.spec.like_docker.is_some() => {
+            (!docker::has_started(view, other)).then_some("has not started")
+        }
+        _ if ready == 0 => Some("is not ready"),
+        _ => docker::health(view, other).filter(|health| *health != DockerHealth::Healthy).map(|_| "is not healthy"),
     }
 }
 

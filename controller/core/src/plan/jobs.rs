@@ -13,7 +13,7 @@ use crate::model::runs::{MAX_ACTIVE_RUNS, RunStart, RunStep, RunTrigger};
 const MISSED_AFTER: Millis = Millis(60_000);
 
 pub fn plan(ctx: &mut LeaderContext<'_>, declared: &App) {
-    let Some(revision) = declared.scheduled_revision() else { return };
+    let Some(revision) = declared.scheduled_revision().filter(|_| !declared.runs.is_stopped) else { return };
     let Some(job) = revision.spec.job() else { return };
     if !may_start_runs(&ctx.view()) {
         return check_again(ctx, declared);

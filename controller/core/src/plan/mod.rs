@@ -6,6 +6,7 @@ mod canary;
 pub mod claims;
 pub mod conditions;
 mod deferral;
+pub mod docker;
 pub mod drains;
 pub mod eviction;
 pub mod failures;

@@ -24,7 +24,8 @@ fn complete(view: &ClusterView<'_>, order: PendingOrder) -> Order {
         PendingOrder::Start { slot, sequence } => {
             let replica = view.state.replicas.at(slot);
             let (app, revision, digest) = (replica.app, replica.revision, replica.digest);
-            let action = OrderAction::Start { app, revision, digest };
+            let action =
+                OrderAction::Start { app, revision, digest, predecessor: super::docker::predecessor(view, replica) };
             Order { sequence, replica: replica.id, action, reason: placement_reason(view, replica) }
         }
     }

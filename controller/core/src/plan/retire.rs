@@ -57,6 +57,8 @@ fn retirement_reason(view: &ClusterView<'_>, slot: ReplicaSlot, current: bool) -
     let app = replica.app;
     if let Some(paused) = view.model.apps.get(&app).filter(|declared| current && view.is_paused(declared)) {
         let text = match paused.is_stopped_for_run() {
+            _ if paused.runs.is_stopped => "an operator has stopped its app",
+            _ if paused.runs.has_exited => "another replica of its program has exited for good",
             true => "`before_release` of the next revision may not run beside it",
             false => "its volume is being moved or restored; see `bellows operation ls`",
         };

@@ -4,7 +4,7 @@ use bellows_types::AppId;
 
 use super::replica_plan::{PlanInput, ReplicaPlan};
 use super::{
-    allowances, canary, conditions, deferral, drains, eviction, failures, rebalance, retire, rollback, rollout,
+    allowances, canary, conditions, deferral, docker, drains, eviction, failures, rebalance, retire, rollback, rollout,
 };
 use super::{standby, start, surplus, trial, workers};
 use crate::context::{ClusterView, LeaderContext};
@@ -17,6 +17,7 @@ use crate::state::placement::StartReason;
 pub(super) fn plan(ctx: &mut LeaderContext<'_>, declared: &App, most_starts: u32) {
     let features = Features::of(ctx.state.apps.entry(declared.id).or_default(), declared);
     let is_frozen = follow_up(ctx, declared, features);
+    let most_starts = if docker::record_exit(ctx, declared) { 0 } else { most_starts };
 
     let mut decision = decide(declared, &observe(ctx, declared, features));
     // A wake is faster than a start, so the starts are decided anew after the wakes.

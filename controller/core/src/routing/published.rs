@@ -128,6 +128,8 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
         allow: newest.allow.clone(),
         sticky: newest.traffic.sticky.clone(),
         logs: newest.observability.logs,
+        is_like_docker: serving.like_docker.is_some(),
+        refused_ports: crate::plan::docker::refused_ports(view, declared),
         names: AppNames { all_ports: serving.names.all_ports, ..newest.names.clone() },
         volume_generations: volumes
             .iter()

@@ -180,7 +180,7 @@ fn waiting_reason(view: &ClusterView<'_>, app: AppId) -> String {
     }
     let declared = view.model.apps.get(&app);
     if let Some(cause) = declared.and_then(|declared| view.pause_cause(declared)) {
-        return format!("it is stopped while {cause}");
+        return format!("it has no replicas, because {cause}");
     }
     if declared.is_some_and(|declared| declared.is_serving_revision_waiting()) {
         return "its start waits for `depends_on` or `before_release`".to_owned();

@@ -22,6 +22,7 @@ use super::trial::TrialStatus;
 use crate::ids::{AppId, NodeId, ReplicaId, RevisionNumber};
 use crate::model::TerminatedReplica;
 use bellows_types::ExitStatus;
+use bellows_types::app::{DockerHealth, DockerState};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
@@ -119,6 +120,24 @@ pub struct AppStatus {
     pub run_step_proposed_at: Option<Timestamp>,
     /// The replica that has last reported a warning.
     pub warned: Option<ReplicaId>,
+    pub opened: OpenedPorts,
+}
+
+/// What the replicas of a service with `like_docker` have reported since it was started, or since this leader leads.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct OpenedPorts {
+    pub ports: BTreeSet<u16>,
+    pub was_healthy: bool,
+}
+
+impl OpenedPorts {
+    /// Returns whether the state has something new.
+    pub fn add(&mut self, state: &DockerState) -> bool {
+        let before = (self.ports.len(), self.was_healthy);
+        self.ports.extend(&state.ports);
+        self.was_healthy |= state.health == Some(DockerHealth::Healthy);
+        before != (self.ports.len(), self.was_healthy)
+    }
 }
 
 impl AppStatus {

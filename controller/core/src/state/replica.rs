@@ -167,6 +167,8 @@ pub struct ObservedReplica {
     pub used: Resources,
     /// Requests in flight, counted by the owner.
     pub requests: u32,
+    /// Present while a replica with `like_docker` runs.
+    pub docker: Option<Box<bellows_types::app::DockerState>>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]

@@ -47,6 +47,12 @@ pub struct PublishedApp {
     pub names: AppNames,
     #[serde(default)]
     pub sticky: Option<bellows_types::app::Sticky>,
+    /// A ready replica need not listen on the declared ports.
+    #[serde(default)]
+    pub is_like_docker: bool,
+    /// See `plan::docker::refused_ports`.
+    #[serde(default)]
+    pub refused_ports: Vec<u16>,
     /// The newest generation of each of its volumes, by name. Replicas with an older one get no requests.
     pub volume_generations: BTreeMap<String, VolumeGeneration>,
     /// The node with these generations.

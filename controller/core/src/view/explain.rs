@@ -64,6 +64,7 @@ impl View<'_> {
             answers.extend(self.explain_errors(id));
             answers.extend(self.oom_kill(id).map(|kill| Answer::new("Were processes killed?", kill.text, Vec::new())));
             answers.extend(self.crash_loop(id).map(|why| Answer::new("Why has it not settled?", why, Vec::new())));
+            answers.extend(self.unhealthy(declared).map(|why| Answer::new("Is it healthy?", why, Vec::new())));
             answers.extend(self.explain_standby(declared, status));
             answers.extend(self.explain_limits(id));
             answers.extend(self.explain_unplaced(id, status));
@@ -84,7 +85,10 @@ impl View<'_> {
         let scaling = self.app_status(declared.id).and_then(|status| status.scaling.as_ref());
         let (why, at) = scaling.map_or((&recorded.why, recorded.at), |one| (&one.reason, one.decided_at));
         let by = if at > recorded.at { POLICIES } else { &recorded.by };
-        let answer = format!("{} wanted: {why}, by {by} at {}", row.wanted, at.utc());
+        let answer = match declared.stop_cause() {
+            Some(cause) => cause.text,
+            None => format!("{} wanted: {why}, by {by} at {}", row.wanted, at.utc()),
+        };
         let mut facts = vec![format!(
             "now: {} ready, {} starting, {} stopping, {} lost; generation {}, revision {}",
             row.ready, row.starting, row.stopping, row.lost, row.generation, row.revision

@@ -21,6 +21,7 @@ pub mod scraping;
 pub mod settled;
 mod signals;
 pub mod standby;
+mod stopped;
 pub mod trouble;
 pub mod usage;
 

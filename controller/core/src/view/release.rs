@@ -16,7 +16,7 @@ impl View<'_> {
     /// Returns `None` when the newest revision runs as declared, or is on its way without a failure.
     pub fn release(&self, app: AppId) -> Option<Reason> {
         let (declared, status) = (self.model().apps.get(&app)?, self.app_status(app)?);
-        if let Some(reason) = self.run_reason(declared) {
+        if let Some(reason) = declared.stop_cause().or_else(|| self.run_reason(declared)) {
             return Some(reason);
         }
         if let Some(reason) = self.rollout_trouble(declared) {
@@ -28,7 +28,7 @@ impl View<'_> {
         let wanted = self.cluster()?.wanted(app);
         if status.counts.current_ready >= wanted && self.unsettled_standby(app).is_none() {
             let text = self.crash_loop(app).or_else(|| never_worked(declared, status).filter(|_| wanted == 0));
-            return text.map(|text| Reason::new("failing", text));
+            return text.or_else(|| self.unhealthy(declared)).map(|text| Reason::new("failing", text));
         }
         let failure = self.failure(status, ReplicaRole::Current);
         let pull =

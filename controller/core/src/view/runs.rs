@@ -159,7 +159,9 @@ impl<'a> View<'a> {
     /// A job with a schedule is settled without a run.
     pub(super) fn awaits_run(&self, declared: &App) -> bool {
         let runs_once = declared.current.spec.job().is_some_and(|job| job.schedule.is_none());
-        declared.runs.waits || declared.is_stopped_for_run() || (runs_once && !declared.runs.has_succeeded())
+        let awaits =
+            declared.runs.waits || declared.is_stopped_for_run() || (runs_once && !declared.runs.has_succeeded());
+        awaits && !declared.runs.is_stopped
     }
 
     pub(super) fn unsettled_run(&self, declared: &'a App) -> Option<Settled> {

@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::View;
 use crate::context::LEADER;
 use crate::ids::{AppId, Generation, RevisionNumber};
-use crate::model::Revision;
+use crate::model::{App, Revision};
 use bellows_types::reason::count;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -53,6 +53,9 @@ impl View<'_> {
         if declared.generation < generation {
             return Settled::NotYet(format!("the app is still at generation {}", declared.generation));
         }
+        if let Some(cause) = declared.stop_cause() {
+            return self.settled_when_stopped(declared, cause.text);
+        }
         if let Some(unsettled) = self.unsettled_run(declared) {
             return unsettled;
         }
@@ -75,6 +78,9 @@ impl View<'_> {
         if let Some(why) = self.crash_loop(app) {
             return Settled::NotYet(why);
         }
+        if let Some(unsettled) = self.unsettled_health(declared) {
+            return unsettled;
+        }
         // With a volume for one writer there is no trial, but the release can still be rolled back.
         if wanted > 0 && declared.fallback().is_some() && declared.current.spec.rollback_after.is_some() {
             return Settled::NotYet(format!(
@@ -93,6 +99,19 @@ impl View<'_> {
                 let surplus = count(surplus, "other has", "others have");
                 Settled::NotYet(format!("{wanted} replicas are ready, {surplus} not stopped yet"))
             }
+        }
+    }
+
+    fn settled_when_stopped(&self, declared: &App, cause: String) -> Settled {
+        let alive = self.app_status(declared.id).map_or(0, |status| status.counts.alive());
+        if declared.has_failed_for_good() {
+            Settled::Failed(cause)
+        } else if alive > 0 {
+            Settled::NotYet(format!("{} not stopped yet", count(alive, "replica has", "replicas have")))
+        } else if declared.runs.is_stopped && self.model().active_runs(declared).any(|run| run.result.is_some()) {
+            Settled::NotYet("a run has not stopped yet".to_owned())
+        } else {
+            self.settled_when_all_have_reported()
         }
     }
 

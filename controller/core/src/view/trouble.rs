@@ -5,6 +5,7 @@ use bellows_types::{AppId, Millis, Reason, Timestamp};
 use super::View;
 use crate::events::terminated::exit_with_reason;
 use crate::input::Lifecycle;
+use crate::model::App;
 use crate::plan::rollout::blockers;
 use crate::state::app::AppStatus;
 use crate::state::replica::{ObservedReplica, ReplicaRole};
@@ -72,7 +73,10 @@ impl View<'_> {
         });
         let unhealthy = replicas()
             .map(|replica| &replica.observed)
-            .find(|seen| !seen.ready && !seen.failures().unhealthy.is_empty() && !may_be_starting(status, seen));
+            .find(|seen| !seen.ready && !seen.failures().unhealthy.is_empty() && !may_be_starting(status, seen))
+            .map(|seen| seen.failures().unhealthy.clone())
+            .or_else(|| self.unhealthy(self.model().apps.get(&app)?));
+        let failed = self.model().apps.get(&app).filter(|app| app.has_failed_for_good()).and_then(App::stop_cause);
         let volume = self
             .model()
             .apps
@@ -85,13 +89,13 @@ impl View<'_> {
         let all = [
             (TroubleKind::Volume, volume.map(|reason| reason.text)),
             (TroubleKind::StuckRelease, self.stuck_release(app, release.as_ref())),
-            (TroubleKind::FailedRun, release.filter(|why| why.code == "run_failed").map(|why| why.text)),
+            (TroubleKind::FailedRun, release.filter(|why| why.code == "run_failed").or(failed).map(|why| why.text)),
             (
                 TroubleKind::CrashLoop,
                 exit.map(|exit| format!("replicas keep exiting: {exit}")).or_else(|| self.crash_loop(app)),
             ),
             (TroubleKind::OutOfMemory, self.recent_oom_kill(app)),
-            (TroubleKind::FailingChecks, unhealthy.map(|seen| seen.failures().unhealthy.clone())),
+            (TroubleKind::FailingChecks, unhealthy),
             (TroubleKind::NoCapacity, unplaced.map(|unplaced| unplaced.text.clone())),
             (TroubleKind::WaitingRun, self.waiting_run(app).map(|reason| reason.text)),
             (TroubleKind::SkippedRuns, skipped.map(|reason| reason.text)),

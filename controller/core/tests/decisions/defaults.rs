@@ -73,6 +73,7 @@ fn an_app_from_before_the_default_memory_limit_stays_unchanged_too() {
         spec: with_defaults(1),
         expected: None,
         default_memory: true,
+        image: Default::default(),
         ports_without_protocol: Default::default(),
     }];
     assert!(!is_change(

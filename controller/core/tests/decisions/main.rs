@@ -21,6 +21,7 @@ mod invariants;
 mod jobs;
 mod kept_room;
 mod large_claims;
+mod like_docker;
 mod metrics;
 mod notices;
 mod paused_leader;

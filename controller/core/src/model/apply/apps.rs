@@ -31,7 +31,11 @@ impl Application<'_> {
         let mut outcomes: Vec<Outcome> = removed.iter().filter_map(|id| self.remove_by_id(*id)).collect();
         new_volumes.iter().for_each(|(key, node)| self.add_volume(key, *node));
         for app in apps {
-            outcomes.push(self.declare(&app.spec, app.digest, None)?);
+            // Only operators apply apps together, so no new secret and no automatic rollback starts a stopped one.
+            outcomes.push(match self.declare(&app.spec, app.digest, None)? {
+                Outcome::App { app, .. } if self.end_stop(app) => self.outcome_of_stop(app, Some("started")),
+                outcome => outcome,
+            });
         }
         if outcomes.len() == 1 {
             return Ok(outcomes.remove(0));
@@ -191,8 +195,9 @@ impl Application<'_> {
             return Err(Refusal::ScaledByPolicy { name: name.to_owned(), min: bounds.min, max: bounds.max });
         }
         check_replicas(&app.current.spec, replicas)?;
+        let started = (replicas > 0).then(|| self.start_app(id));
         if before == replicas {
-            return Ok(Outcome::App { app: id, generation, changed: false });
+            return Ok(started.unwrap_or(Outcome::App { app: id, generation, changed: false }));
         }
         let counted = self.count_record(Reason::new("scaled", format!("scaled from {before} to {replicas}")));
         let generation = Generation(generation.0 + 1);

@@ -9,6 +9,7 @@ mod pools;
 mod restore;
 mod runs;
 mod scaling;
+mod stops;
 mod volumes;
 
 use std::collections::BTreeMap;

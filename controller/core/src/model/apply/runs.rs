@@ -33,6 +33,9 @@ impl Application<'_> {
                 let runs = &mut self.app_mut(app).runs;
                 runs.data_opened_by = runs.data_opened_by.max(Some(*revision));
             }
+            RunStep::ServiceExited(ended) => self.record_exit(app, ended),
+            RunStep::SetStopped(true) => return Ok(self.stop_app(app)),
+            RunStep::SetStopped(false) => return Ok(self.start_app(app)),
             RunStep::Placed(placed) => {
                 if let Some(run) = self.run_mut(*subject).filter(|run| run.awaits(placed.replica)) {
                     run.placed = Some(*placed);
@@ -122,7 +125,7 @@ impl Application<'_> {
         }
     }
 
-    fn stop_run(&mut self, id: AppId, result: RunResult) {
+    pub(super) fn stop_run(&mut self, id: AppId, result: RunResult) {
         if let Some(run) = self.run_mut(id) {
             run.result.get_or_insert(result);
         }

@@ -1,0 +1,134 @@
+//! Completes a service from its image, as Docker does: `HEALTHCHECK`, `EXPOSE` and `VOLUME`.
+//!
+//! None of this replaces a replica by itself. A service that was deployed without it keeps its spec until its program changes.
+
+use bellows_types::app::docker::MAX_LISTED_PORTS;
+use bellows_types::app::mounts::is_within;
+use bellows_types::app::{CheckAction, HealthCheck};
+use bellows_types::capability::LIKE_DOCKER;
+use bellows_types::shell::shell_word;
+use bellows_types::{AppSpec, CpuMilli, Millis, feature_level};
+
+use crate::context::ClusterView;
+use crate::model::command::Refusal;
+use crate::model::{App, object_key, with_tenant_flag};
+use crate::request::{DataFolder, ImageFacts};
+
+/// Docker's defaults.
+const CHECK_INTERVAL_AND_TIMEOUT: Millis = Millis(30_000);
+const CHECK_RETRIES: u32 = 3;
+const START_INTERVAL: Millis = Millis(5_000);
+/// Images declare these only to get a fast or writable folder. A volume would cost them their rolling releases.
+const TEMPORARY_FOLDERS: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/var/run"];
+/// Docker reserves no CPU. With the usual reservation, a node would take only ten services for each core.
+const RESERVED_CPU: CpuMilli = CpuMilli(10);
+/// That of the usual reservation.
+const CPU_WEIGHT: u32 = 10;
+const MAX_NOTICES: usize = 8;
+
+/// Returns notices for the operator.
+pub(super) fn complete(view: &ClusterView<'_>, spec: &mut AppSpec, image: &ImageFacts) -> Result<Vec<String>, Refusal> {
+    let app = view.model.app_named(spec);
+    let rules = spec.like_docker.take();
+    let is_deployed_without = app.is_some_and(|app| app.active_specs().any(|stored| stored.runs_same(spec)));
+    let mut notices = Vec::new();
+    if !is_deployed_without {
+        spec.like_docker = rules;
+        notices.extend(drop_unsupported_rules(view, app, spec));
+        follow_docker(spec, image);
+        add_volumes(view, app, spec, image)?;
+    }
+
+    let lost = unmounted(spec, image).filter(|_| spec.job().is_none()).take(MAX_NOTICES);
+    notices.extend(lost.map(|folder| match &folder.volume {
+        Some(_) => format!(
+            "the image keeps data in {:?}, which gets a volume only with the next change; `apply` then says how to save the files",
+            folder.path
+        ),
+        None => format!("the image keeps data in {:?}, which is lost with each replica: add it to `volumes`", folder.path),
+    }));
+    Ok(notices)
+}
+
+/// A Compose file that worked before an upgrade must also work in the middle of it.
+fn drop_unsupported_rules(view: &ClusterView<'_>, app: Option<&App>, spec: &mut AppSpec) -> Option<String> {
+    if spec.like_docker.is_none() || app.is_some_and(|app| app.current.spec.like_docker.is_some()) {
+        return None;
+    }
+    let mut nodes = view.state.nodes().filter(|(_, status)| status.live_session().is_some());
+    if view.feature_level() >= feature_level::ROLLOUTS && nodes.all(|(_, status)| status.facts.has(LIKE_DOCKER)) {
+        return None;
+    }
+    spec.like_docker = None;
+    Some(
+        "it follows Docker in health checks, ports and restarts only when it is changed after the cluster's upgrade"
+            .to_owned(),
+    )
+}
+
+fn follow_docker(spec: &mut AppSpec, image: &ImageFacts) {
+    let Some(rules) = &mut spec.like_docker else { return };
+    if spec.limits.no_cpu_limit {
+        spec.resources.cpu = RESERVED_CPU;
+        spec.limits.cpu_weight.get_or_insert(CPU_WEIGHT);
+    }
+    rules.exposed_ports = image.ports.iter().copied().take(MAX_LISTED_PORTS).collect();
+    let (own, of_image) = (&mut rules.timing, image.timing);
+    if spec.health.readiness.is_none() && !rules.ignores_image_check && !image.check.is_empty() {
+        spec.health.readiness = Some(HealthCheck {
+            action: CheckAction::Exec { command: image.check.clone() },
+            initial_delay: Millis(0),
+            period: own.interval.or(of_image.interval).unwrap_or(CHECK_INTERVAL_AND_TIMEOUT),
+            timeout: own.timeout.or(of_image.timeout).unwrap_or(CHECK_INTERVAL_AND_TIMEOUT),
+            success_threshold: 1,
+            failure_threshold: own.retries.or(of_image.retries).unwrap_or(CHECK_RETRIES),
+        });
+    }
+
+    let Some(check) = &mut spec.health.readiness else { return };
+    own.start_period = own.start_period.or(of_image.start_period);
+    check.initial_delay = check.period;
+    if own.start_period.is_some() {
+        let default = check.period.min(START_INTERVAL);
+        check.initial_delay = *own.start_interval.get_or_insert(of_image.start_interval.unwrap_or(default));
+    }
+}
+
+/// Returns the image's folders for data on which nothing is mounted.
+fn unmounted<'i>(spec: &AppSpec, image: &'i ImageFacts) -> impl Iterator<Item = &'i DataFolder> {
+    image.folders.iter().filter(|folder| {
+        let is_temporary = TEMPORARY_FOLDERS.contains(&&*folder.path) && !spec.container.read_only;
+        !is_temporary && !spec.mounts.paths().iter().any(|(_, mounted)| is_within(&folder.path, mounted))
+    })
+}
+
+fn add_volumes(
+    view: &ClusterView<'_>,
+    app: Option<&App>,
+    spec: &mut AppSpec,
+    image: &ImageFacts,
+) -> Result<(), Refusal> {
+    // The folders are sorted, so a volume also covers those within it.
+    loop {
+        let Some((folder, volume)) = unmounted(spec, image).find_map(|folder| Some((folder, folder.volume.as_ref()?)))
+        else {
+            return Ok(());
+        };
+        let is_new = !view.model.volumes.contains_key(&object_key(&spec.tenant, &volume.name));
+        if is_new && !folder.is_empty && app.is_some_and(|app| has_unsaved_files(view, app, &folder.path)) {
+            let (path, name) = (shell_word(&folder.path), &spec.name);
+            let (volume, app) = (with_tenant_flag(&spec.tenant, &volume.name), with_tenant_flag(&spec.tenant, name));
+            return Err(Refusal::Conflict(format!(
+                "{path} gets a volume now, but the running replica has files there, which this change would delete. \
+                 To keep them, stop what writes there, run `bellows volume fill {volume} {name}:{path}`, and apply again. \
+                 To drop them, run `bellows rm {app}` first"
+            )));
+        }
+        spec.mounts.volumes.push(volume.clone());
+    }
+}
+
+fn has_unsaved_files(view: &ClusterView<'_>, app: &App, path: &str) -> bool {
+    let is_mounted = app.serving().spec.mounts.paths().iter().any(|(_, mounted)| is_within(path, mounted));
+    !is_mounted && (view.may_miss_replicas() || view.replicas_of(app.id).next().is_some())
+}

@@ -1,0 +1,168 @@
+//! Services that follow Docker, volumes for an image's `VOLUME`, and stopped apps.
+
+use std::collections::BTreeMap;
+
+use bellows_core::Config;
+use bellows_core::input::{AppRequest, DataFolder, ExitStatus, ImageFacts, Request};
+use bellows_core::model::command::{Outcome, Refusal};
+use bellows_core::view::settled::Settled;
+use bellows_types::app::mounts::VolumeMount;
+use bellows_types::app::{AppSpec, DockerHealth, DockerState, Port, Protocol};
+use bellows_types::reason::EXITED;
+use bellows_types::{Millis, NodeId};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, resources};
+
+const A_WHILE: Millis = Millis(20_000);
+
+fn cluster() -> (TestCluster, NodeId) {
+    let mut cluster = TestCluster::new(Config::default());
+    let node = cluster.join("n1", resources(4_000, 4_096), BTreeMap::new());
+    (cluster, node)
+}
+
+fn service(name: &str) -> AppSpec {
+    AppSpec { like_docker: Some(Box::default()), ..app(name, 1) }
+}
+
+fn changed(spec: AppSpec) -> AppSpec {
+    AppSpec { args: vec!["other".to_owned()], ..spec }
+}
+
+fn deploy(cluster: &mut TestCluster, request: Request) {
+    cluster.accept(request);
+    cluster.run(A_WHILE);
+}
+
+fn set_stopped(name: &str, is_stopped: bool) -> Request {
+    Request::SetStopped { tenant: "default".to_owned(), name: name.to_owned(), is_stopped }
+}
+
+fn running(cluster: &TestCluster, name: &str) -> usize {
+    cluster.running(cluster.app(name)).len()
+}
+
+fn settled(cluster: &TestCluster, name: &str) -> Settled {
+    cluster.core.view().settled(cluster.app(name), cluster.generation(name))
+}
+
+fn exit(cluster: &mut TestCluster, node: NodeId, name: &str, code: i32) {
+    let (id, now) = (cluster.running(cluster.app(name))[0], cluster.now);
+    cluster.agents.get_mut(&node).expect("an agent").end(now, id, ExitStatus::Code(code), EXITED, "it has exited");
+}
+
+fn report(cluster: &mut TestCluster, node: NodeId, name: &str, ports: &[u16], health: Option<DockerHealth>) {
+    let id = cluster.running(cluster.app(name))[0];
+    let replica = cluster.agents.get_mut(&node).and_then(|agent| agent.replicas.get_mut(&id)).expect("a replica");
+    replica.report.docker = Some(Box::new(DockerState { ports: ports.to_vec(), health }));
+    replica.reported = false;
+    cluster.run(A_WHILE);
+}
+
+/// The image has a health check, and keeps data in /data.
+fn with_image(spec: AppSpec, is_empty: bool) -> Request {
+    let path = "/data".to_owned();
+    let volume =
+        VolumeMount { name: "db--data".to_owned(), path: path.clone(), size_bytes: 1 << 30, ..VolumeMount::default() };
+    let folders = vec![DataFolder { path, volume: Some(volume), is_empty }];
+    let image = ImageFacts { check: vec!["ping".to_owned()], folders, ..ImageFacts::default() };
+    let apps = vec![AppRequest { image, ..spec.into() }];
+    Request::Apply { apps, unfit_secrets: Default::default(), certificates: Default::default(), prune_except: None }
+}
+
+fn stored(cluster: &TestCluster, name: &str) -> AppSpec {
+    *cluster.core.model().apps[&cluster.app(name)].current.spec.clone()
+}
+
+#[test]
+fn a_service_that_has_exited_stays_stopped_until_it_is_started_or_changed() {
+    for is_recorded in [true, false] {
+        let (mut cluster, node) = cluster();
+        deploy(&mut cluster, apply(service("seed")));
+        exit(&mut cluster, node, "seed", 0);
+        if is_recorded {
+            cluster.run(A_WHILE);
+        }
+        cluster.elect_leader();
+        cluster.run(A_WHILE);
+        deploy(&mut cluster, apply(service("seed")));
+        assert_eq!((running(&cluster, "seed"), settled(&cluster, "seed")), (0, Settled::Yes));
+
+        deploy(&mut cluster, set_stopped("seed", false));
+        assert_eq!(running(&cluster, "seed"), 1);
+        exit(&mut cluster, node, "seed", 3);
+        cluster.run(A_WHILE);
+        assert!(matches!(settled(&cluster, "seed"), Settled::Failed(why) if why.contains("stays stopped")));
+        deploy(&mut cluster, apply(changed(service("seed"))));
+        assert_eq!(running(&cluster, "seed"), 1);
+        cluster.assert_replay();
+    }
+}
+
+#[test]
+fn a_stopped_app_stays_stopped_under_a_new_leader_and_is_started_by_apply() {
+    let (mut cluster, _) = cluster();
+    deploy(&mut cluster, apply(app("web", 3)));
+    deploy(&mut cluster, set_stopped("web", true));
+    cluster.elect_leader();
+    cluster.run(A_WHILE);
+    assert_eq!((running(&cluster, "web"), settled(&cluster, "web")), (0, Settled::Yes));
+    deploy(&mut cluster, apply(app("web", 3)));
+    assert_eq!(running(&cluster, "web"), 3);
+}
+
+#[test]
+fn only_a_dependent_that_asks_for_health_waits_for_it() {
+    let (mut cluster, node) = cluster();
+    deploy(&mut cluster, apply(service("db")));
+    report(&mut cluster, node, "db", &[], Some(DockerHealth::Starting));
+    let [mut patient, mut eager] = ["patient", "eager"].map(service);
+    patient.release.depends_on = vec!["db".to_owned()];
+    eager.release.depends_on = vec!["db".to_owned()];
+    eager.like_docker.get_or_insert_default().only_started = vec!["db".to_owned()];
+    deploy(&mut cluster, Request::apply([patient, eager]));
+    assert_eq!([running(&cluster, "patient"), running(&cluster, "eager")], [0, 1]);
+    report(&mut cluster, node, "db", &[], Some(DockerHealth::Healthy));
+    assert_eq!(running(&cluster, "patient"), 1);
+}
+
+#[test]
+fn a_port_is_refused_until_it_has_been_open_and_a_successor_must_open_it() {
+    let (mut cluster, node) = cluster();
+    let port = |port| Port { port, protocol: Protocol::Tcp, ..app("db", 1).ports.remove(0) };
+    let db = AppSpec { ports: vec![port(4_369), port(5_672)], ..service("db") };
+    deploy(&mut cluster, apply(db.clone()));
+    let refused = |cluster: &TestCluster| cluster.agents[&node].published[&cluster.app("db")].refused_ports.clone();
+    assert_eq!(refused(&cluster), [0]);
+    report(&mut cluster, node, "db", &[4_369], None);
+    assert_eq!(refused(&cluster), [5_672]);
+    report(&mut cluster, node, "db", &[4_369, 5_672], None);
+    deploy(&mut cluster, apply(changed(db)));
+    assert_eq!(refused(&cluster), [0; 0]);
+    assert_eq!(cluster.agents[&node].last_predecessor.as_ref().expect("a predecessor").ports, [4_369, 5_672]);
+}
+
+#[test]
+fn a_deployed_service_gets_the_rules_and_its_volume_only_with_a_change_that_loses_no_files() {
+    let (mut cluster, _) = cluster();
+    deploy(&mut cluster, apply(app("db", 1)));
+    let before = stored(&cluster, "db");
+    let unchanged = cluster.request(with_image(service("db"), false));
+    assert!(matches!(unchanged, Some(Outcome::App { changed: false, .. })), "{unchanged:?}");
+
+    let refused = cluster.request(with_image(changed(service("db")), false));
+    let advice = "`bellows volume fill db--data db:/data`";
+    assert!(
+        matches!(&refused, Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains(advice)),
+        "{refused:?}"
+    );
+    assert_eq!(stored(&cluster, "db"), before);
+
+    cluster.accept(with_image(changed(service("db")), true));
+    let after = stored(&cluster, "db");
+    assert_eq!(after.mounts.volumes[0].path, "/data");
+    assert_eq!(after.health.readiness.expect("the image's check").initial_delay, Millis(30_000));
+    let again = cluster.request(with_image(changed(service("db")), false));
+    assert!(matches!(again, Some(Outcome::App { changed: false, .. })), "{again:?}");
+}
