@@ -37,11 +37,15 @@ impl StatisticsSource {
     pub(crate) async fn report(self: Arc<Self>, messages: mpsc::Sender<FromAgent>) {
         let mut quiet_until = Instant::now();
         let mut link_failures = self.link_failures.clone();
+        let mut egress_problem = None;
         loop {
             tokio::time::sleep(INTERVAL).await;
             let data_plane = self.data_plane.clone();
             let apps = bellows_registry::blocking(move || data_plane.take_statistics()).await;
-            if !link_failures.borrow_and_update().has_changed() && apps.is_empty() && Instant::now() < quiet_until {
+            let has_other_problem =
+                std::mem::replace(&mut egress_problem, self.containers.egress_problem()) != egress_problem;
+            let has_news = link_failures.borrow_and_update().has_changed() || has_other_problem;
+            if !has_news && apps.is_empty() && Instant::now() < quiet_until {
                 continue;
             }
             quiet_until = Instant::now() + if apps.is_empty() { QUIET_INTERVAL } else { Duration::ZERO };
@@ -61,6 +65,7 @@ impl StatisticsSource {
         NodeStatistics {
             apps: Vec::new(),
             link_failures: self.link_failures.borrow().clone(),
+            egress_problem: self.containers.egress_problem().unwrap_or_default(),
             disk_free_bytes,
             disk_bytes,
             certificate_ends_unix_ms: self.identity.certificate_end_unix_ms(),

@@ -15,6 +15,7 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use super::conntrack::NEEDS_MODULE;
 use super::host_check::HostCheck;
+use super::iptables::{self, IptablesBackend};
 use super::netlink::Netlink;
 use super::nftables::{self, RuleChanges};
 use super::other_firewalls::{self, DroppingChain};
@@ -34,7 +35,9 @@ const HOST_CHECK_PAUSE: Duration = Duration::from_secs(1);
 pub struct Firewall {
     subnet: Ipv4Subnet,
     table: Arc<FirewallTable>,
-    watcher: Watcher,
+    /// One restores the table. The other one runs [`HostCheck`], which waits for other programs.
+    watchers: [Watcher; 2],
+    egress_problem: Arc<Mutex<Option<String>>>,
     /// Addresses from which replicas of earlier processes have opened connections that the kernel still tracks.
     earlier_sources: Mutex<BTreeSet<Ipv4Addr>>,
     _range: RangeLock,
@@ -53,8 +56,10 @@ impl Firewall {
             BTreeSet::new()
         }));
         let table = Arc::new(FirewallTable::new(socket, subnet, egress));
-        match table.load().and_then(|()| Watcher::start(Arc::clone(&table), subnet)) {
-            Ok(watcher) => Ok(Self { subnet, table, watcher, earlier_sources, _range: range }),
+        let host = HostCheck::new(subnet, open_socket()?);
+        let egress_problem = Arc::clone(&host.egress_problem);
+        match table.load().and_then(|()| start_watchers(&table, name, host)) {
+            Ok(watchers) => Ok(Self { subnet, table, watchers, egress_problem, earlier_sources, _range: range }),
             Err(error) if !existed => Err(table.remove().err().unwrap_or(error)),
             // Keep the rules of an earlier process for its replicas.
             Err(error) => Err(error),
@@ -91,14 +96,35 @@ impl Firewall {
     /// Stops restoring the table, so that tests can remove rules.
     #[cfg(feature = "weakened-launcher")]
     pub fn stop_restoring(&self) {
-        self.watcher.stop();
+        self.watchers.iter().for_each(Watcher::stop);
     }
 
-    /// Removes the table and the routing rule. A missing table is not an error.
-    pub fn remove(&self) -> Result<(), NetError> {
-        self.watcher.stop();
-        self.table.remove().and(routing::remove_rule(self.subnet))
+    /// Names a firewall of another program that drops the egress of replicas, then ": " and the remedy.
+    pub fn egress_problem(&self) -> Option<String> {
+        self.egress_problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
+
+    /// Removes the table, the routing rule, and the rules in the firewalls of Docker and ufw. A missing table is not an error.
+    pub fn remove(&self) -> Result<(), NetError> {
+        self.watchers.iter().for_each(Watcher::stop);
+        self.table.remove().and(routing::remove_rule(self.subnet)).and_then(|()| remove_iptables_rules())
+    }
+}
+
+/// The agents of one machine share these rules, so the last one removes them.
+fn remove_iptables_rules() -> Result<(), NetError> {
+    let chains = nftables::chains(&open_socket()?).map_err(NetError::ReadRules)?;
+    if chains.iter().any(|chain| chain.table.starts_with(rules::TABLE_PREFIX)) {
+        return Ok(());
+    }
+    let backends = [
+        chains.iter().any(|chain| chain.name == iptables::OWN_CHAIN).then_some(IptablesBackend::Nftables),
+        IptablesBackend::is_legacy_in_use().then_some(IptablesBackend::Legacy),
+    ];
+    for error in backends.into_iter().flatten().filter_map(|backend| backend.remove_rules().err()) {
+        tracing::warn!(%error, "the firewall chain {} may be left; it affects only the links of replicas", iptables::OWN_CHAIN);
+    }
+    Ok(())
 }
 
 /// Loads the rules for replicas without egress, to find out whether the kernel has all that they need. Call it in a temporary network namespace.
@@ -125,7 +151,27 @@ pub fn open_socket() -> Result<Netlink, NetError> {
     })
 }
 
-/// The thread that restores the table.
+fn start_watchers(table: &Arc<FirewallTable>, name: String, mut host: HostCheck) -> Result<[Watcher; 2], NetError> {
+    let restored = Arc::clone(table);
+    let restore = move || {
+        if let Err(error) = restored.check() {
+            let error = &error as &dyn std::error::Error;
+            tracing::error!(error, table = name, "cannot check or restore the firewall rules that isolate replicas");
+        }
+    };
+    let table = Arc::clone(table);
+    let check_host = move || {
+        if let Err(error) = host.run(&table) {
+            tracing::error!(error = &error as &dyn std::error::Error, "cannot check the node's network");
+        }
+    };
+    Ok([
+        Watcher::start("firewall", Duration::ZERO, restore)?,
+        Watcher::start("host-check", HOST_CHECK_PAUSE, check_host)?,
+    ])
+}
+
+/// A thread that runs a check at its start, after changes of rules, and regularly.
 #[derive(Debug)]
 struct Watcher {
     stop: Arc<OwnedFd>,
@@ -133,14 +179,12 @@ struct Watcher {
 }
 
 impl Watcher {
-    fn start(table: Arc<FirewallTable>, subnet: Ipv4Subnet) -> Result<Self, NetError> {
-        let host = HostCheck::new(subnet, open_socket()?);
+    fn start(name: &str, pause: Duration, check: impl FnMut() + Send + 'static) -> Result<Self, NetError> {
         let changes = RuleChanges::subscribe().map_err(NetError::ReadRules)?;
         let stop = Arc::new(eventfd(0, EventfdFlags::CLOEXEC).map_err(|errno| NetError::ReadRules(errno.into()))?);
         let stopped = Arc::clone(&stop);
-        let watch = move || watch(&table, &rules::table(subnet), host, &changes, &stopped);
-        let thread =
-            std::thread::Builder::new().name("firewall".to_owned()).spawn(watch).map_err(NetError::ReadRules)?;
+        let watch = move || watch(check, pause, &changes, &stopped);
+        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(watch).map_err(NetError::ReadRules)?;
         Ok(Self { stop, thread: Mutex::new(Some(thread)) })
     }
 
@@ -159,25 +203,19 @@ impl Drop for Watcher {
     }
 }
 
-fn watch(table: &FirewallTable, name: &str, mut host: HostCheck, changes: &RuleChanges, stop: &OwnedFd) {
-    let mut host_due = Instant::now();
+fn watch(mut check: impl FnMut(), pause: Duration, changes: &RuleChanges, stop: &OwnedFd) {
+    let mut due = Instant::now();
     loop {
-        let mut timeout = host_due.saturating_duration_since(Instant::now());
+        let mut timeout = due.saturating_duration_since(Instant::now());
         if timeout.is_zero() {
-            if let Err(error) = host.run(table) {
-                tracing::error!(error = &error as &dyn std::error::Error, "cannot check the node's network");
-            }
-            host_due = Instant::now() + HOST_CHECK_PAUSE;
+            check();
+            due = Instant::now() + pause;
             timeout = CHECK_INTERVAL;
         }
         match changes.wait(stop.as_fd(), timeout) {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => return tracing::error!(%error, "the firewall rules are no longer checked"),
-        }
-        if let Err(error) = table.check() {
-            let error = &error as &dyn std::error::Error;
-            tracing::error!(error, table = name, "cannot check or restore the firewall rules that isolate replicas");
         }
     }
 }

@@ -1,10 +1,12 @@
 //! The regular check of what other programs do to the node's network: forwarding, routing tables and other firewalls.
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use super::iptables::IptablesBackend;
 use super::netlink::Netlink;
-use super::other_firewalls::{ChainManager, DroppingChain, chains_that_block_egress};
+use super::other_firewalls::{ChainManager, DroppingChain, chains_that_block_egress, dropping_nftables_chains};
 use super::routing::{self, SubnetRoute};
 use super::subnet::Ipv4Subnet;
 use super::table::FirewallTable;
@@ -19,13 +21,15 @@ pub struct HostCheck {
     subnet: Ipv4Subnet,
     socket: Netlink,
     route: SubnetRoute,
-    /// Chains of other programs that were reported, because they drop packets of apps with egress.
-    reported: Vec<DroppingChain>,
+    /// Why apps with egress cannot reach other machines, and the remedy.
+    pub egress_problem: Arc<Mutex<Option<String>>>,
+    /// The problem that was logged last.
+    logged: Option<String>,
     /// `None` while firewalld does not block replicas.
     firewalld: Option<FirewalldCall>,
 }
 
-/// Runs in a thread of its own, because the firewall table must be restored at once also meanwhile.
+/// Runs in a thread of its own, because it can take long, and the agent waits for the checks when it stops.
 #[derive(Debug)]
 struct FirewalldCall {
     thread: JoinHandle<()>,
@@ -35,7 +39,14 @@ struct FirewalldCall {
 
 impl HostCheck {
     pub fn new(subnet: Ipv4Subnet, socket: Netlink) -> Self {
-        Self { subnet, socket, route: SubnetRoute::MainTable, reported: Vec::new(), firewalld: None }
+        Self {
+            subnet,
+            socket,
+            route: SubnetRoute::MainTable,
+            egress_problem: Arc::default(),
+            logged: None,
+            firewalld: None,
+        }
     }
 
     /// Runs all checks, also if one fails.
@@ -57,31 +68,43 @@ impl HostCheck {
         Ok(())
     }
 
-    /// firewalld is called before any app has egress, so that the first connections of such an app succeed.
+    /// Firewalls are changed before any app has egress, so that the first connections of such an app succeed.
     fn check_firewalls(&mut self, has_egress: bool) -> Result<(), NetError> {
+        let failure = self.open_iptables()?;
         let blocking = chains_that_block_egress(&self.socket).map_err(NetError::ReadRules)?;
-        let (of_firewalld, others): (Vec<_>, Vec<_>) =
-            blocking.into_iter().partition(|chain| chain.manager == ChainManager::Firewalld);
-        if has_egress {
-            self.report(others);
+        let is_firewalld = |chain: &DroppingChain| chain.manager == ChainManager::Firewalld;
+        let has_asked_firewalld =
+            self.firewalld.as_ref().is_some_and(|call| call.retry_after > FIRST_RETRY || call.thread.is_finished());
+        let problem = blocking.iter().find(|chain| has_asked_firewalld || !is_firewalld(chain)).map(|chain| {
+            let failure = failure.filter(|_| chain.is_opened_by_agent()).map(|error| format!(", and {error}"));
+            format!(
+                "the firewall {chain} drops forwarded packets{}: {}",
+                failure.unwrap_or_default(),
+                chain.egress_advice()
+            )
+        });
+        let to_log = problem.clone().filter(|_| has_egress);
+        if let Some(problem) = to_log.as_ref().filter(|_| to_log != self.logged) {
+            tracing::warn!("apps with egress cannot reach other machines, because {problem}");
         }
-        if of_firewalld.is_empty() {
+        self.logged = to_log;
+        *self.egress_problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+
+        if !blocking.iter().any(is_firewalld) {
             self.firewalld = None;
             return Ok(());
         }
         self.call_firewalld()
     }
 
-    fn report(&mut self, blocking: Vec<DroppingChain>) {
-        for dropping in blocking.iter().filter(|chain| !self.reported.contains(chain)) {
-            tracing::warn!(
-                "apps with egress cannot reach other machines, because the firewall chain {} of table {} drops forwarded packets: {}",
-                dropping.chain.name,
-                dropping.chain.table,
-                dropping.egress_advice(),
-            );
-        }
-        self.reported = blocking;
+    /// Returns a failure of `iptables`. It matters only if a chain still blocks the egress.
+    fn open_iptables(&self) -> Result<Option<std::io::Error>, NetError> {
+        let dropping = dropping_nftables_chains(&self.socket).map_err(NetError::ReadRules)?;
+        let backends = [
+            dropping.iter().any(DroppingChain::is_opened_by_agent).then_some(IptablesBackend::Nftables),
+            IptablesBackend::is_legacy_in_use().then_some(IptablesBackend::Legacy),
+        ];
+        Ok(backends.into_iter().flatten().filter_map(|backend| backend.allow_egress().err()).reduce(|first, _| first))
     }
 
     fn call_firewalld(&mut self) -> Result<(), NetError> {

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::iptables::{FilterTable, IptablesBackend};
 use super::netlink::Netlink;
 use super::nftables::{self, Chain, Expression, INET, IPV4, KernelRule, MetaKey};
 use super::rules::{LINK_PREFIX, TABLE_PREFIX};
@@ -11,6 +12,8 @@ use super::rules::{LINK_PREFIX, TABLE_PREFIX};
 pub struct DroppingChain {
     pub chain: Chain,
     pub manager: ChainManager,
+    /// It is in the tables of `iptables-legacy`, which `nft` does not show.
+    pub is_legacy: bool,
 }
 
 /// The program that writes a chain, as far as the names of its chains tell.
@@ -24,6 +27,17 @@ pub enum ChainManager {
 }
 
 pub fn dropping_chains(socket: &Netlink) -> io::Result<Vec<DroppingChain>> {
+    let legacy = legacy_table().into_iter().flat_map(|table| table.dropping_chains());
+    Ok(dropping_nftables_chains(socket)?.into_iter().chain(legacy).collect())
+}
+
+/// Returns `None` also without the program. Containers that bring their own may have loaded the table.
+fn legacy_table() -> Option<FilterTable> {
+    let listed = IptablesBackend::is_legacy_in_use().then(|| IptablesBackend::Legacy.list())?;
+    listed.inspect_err(|error| tracing::debug!(%error, "cannot read the legacy firewall rules")).ok()
+}
+
+pub fn dropping_nftables_chains(socket: &Netlink) -> io::Result<Vec<DroppingChain>> {
     let chains = nftables::chains(socket)?;
     let mut dropping = Vec::new();
     for chain in chains.iter().filter(|chain| !chain.table.starts_with(TABLE_PREFIX)) {
@@ -31,7 +45,7 @@ pub fn dropping_chains(socket: &Netlink) -> io::Result<Vec<DroppingChain>> {
         if chain.drops_by_default
             || filters && nftables::rules_of_chain(socket, chain)?.iter().any(|rule| rule.refuses_all)
         {
-            dropping.push(DroppingChain { chain: chain.clone(), manager: manager(chain, &chains) });
+            dropping.push(DroppingChain { chain: chain.clone(), manager: manager(chain, &chains), is_legacy: false });
         }
     }
     Ok(dropping)
@@ -43,8 +57,8 @@ fn manager(chain: &Chain, chains: &[Chain]) -> ChainManager {
         "firewalld" => ChainManager::Firewalld,
         // With `FirewallBackend=iptables`.
         _ if has("FORWARD_ZONES") => ChainManager::Firewalld,
-        _ if has("DOCKER-USER") => ChainManager::Docker,
         _ if has("ufw-before-forward") => ChainManager::Ufw,
+        _ if has("DOCKER-USER") => ChainManager::Docker,
         "filter" if has("FORWARD") => ChainManager::Iptables,
         _ => ChainManager::Unknown,
     }
@@ -52,8 +66,10 @@ fn manager(chain: &Chain, chains: &[Chain]) -> ChainManager {
 
 /// Returns the chains that drop forwarded IPv4 packets, and whose table has no rule for the links to replicas.
 pub fn chains_that_block_egress(socket: &Netlink) -> io::Result<Vec<DroppingChain>> {
-    let mut blocking = Vec::new();
-    for dropping in dropping_chains(socket)? {
+    let legacy = legacy_table().filter(|table| !table.has_rule_for_replicas());
+    let mut blocking = legacy.map(|table| table.dropping_chains()).unwrap_or_default();
+    blocking.retain(|dropping| dropping.chain.filters_forwarded);
+    for dropping in dropping_nftables_chains(socket)? {
         let Chain { family, table, filters_forwarded, .. } = &dropping.chain;
         if *filters_forwarded
             && [INET, IPV4].contains(family)
@@ -65,18 +81,37 @@ pub fn chains_that_block_egress(socket: &Netlink) -> io::Result<Vec<DroppingChai
     Ok(blocking)
 }
 
+impl std::fmt::Display for DroppingChain {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let owner = match self.manager {
+            ChainManager::Firewalld => " (firewalld)",
+            ChainManager::Docker => " (Docker)",
+            ChainManager::Ufw => " (ufw)",
+            ChainManager::Iptables | ChainManager::Unknown => "",
+        };
+        let backend = if self.is_legacy { " of iptables-legacy" } else { "" };
+        write!(f, "chain {:?} of table {:?}{backend}{owner}", self.chain.name, self.chain.table)
+    }
+}
+
 impl DroppingChain {
+    /// Returns whether the agent adds rules for the egress of replicas with `iptables`.
+    pub fn is_opened_by_agent(&self) -> bool {
+        self.chain.filters_forwarded && matches!(self.manager, ChainManager::Docker | ChainManager::Ufw)
+    }
+
     /// Describes how to allow egress in this chain.
     pub fn egress_advice(&self) -> String {
         let Chain { family, table, name, .. } = &self.chain;
+        let program = if self.is_legacy { "iptables-legacy" } else { "iptables" };
         match self.manager {
             ChainManager::Firewalld => format!("run `{}`", super::firewalld::TRUST_COMMAND),
-            ChainManager::Docker => iptables_rules("DOCKER-USER"),
+            ChainManager::Docker => iptables_rules(program, "DOCKER-USER"),
             ChainManager::Ufw => {
                 "add `-A ufw-before-forward -i bw+ -j ACCEPT` to /etc/ufw/before.rules, then run `ufw reload`"
                     .to_owned()
             }
-            ChainManager::Iptables => iptables_rules("FORWARD"),
+            ChainManager::Iptables => iptables_rules(program, "FORWARD"),
             ChainManager::Unknown => {
                 let insert = format!("nft insert rule {} {table} {name}", if *family == INET { "inet" } else { "ip" });
                 format!(
@@ -95,8 +130,8 @@ fn is_for_replicas(rule: &KernelRule) -> bool {
     })
 }
 
-fn iptables_rules(chain: &str) -> String {
+fn iptables_rules(program: &str, chain: &str) -> String {
     format!(
-        "run `iptables -I {chain} -i bw+ -j ACCEPT` and `iptables -I {chain} -o bw+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT`"
+        "run `{program} -I {chain} -i bw+ -j ACCEPT` and `{program} -I {chain} -o bw+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT`"
     )
 }

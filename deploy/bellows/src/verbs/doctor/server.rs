@@ -119,16 +119,17 @@ fn firewalld_zones(blocks_egress: bool) -> Finding {
 }
 
 fn other_firewalls(dropping: &[DroppingChain]) -> Finding {
-    let name =
-        |DroppingChain { chain, .. }: &DroppingChain| format!("chain {:?} of table {:?}", chain.name, chain.table);
-    let names: Vec<_> = dropping.iter().map(name).collect();
+    let names: Vec<_> = dropping.iter().map(DroppingChain::to_string).collect();
     let found =
         format!("drops by default: {}", if names.is_empty() { "no chain".to_owned() } else { names.join(", ") });
     Finding::new(
         "firewall",
-        names.is_empty(),
+        dropping.iter().all(DroppingChain::is_opened_by_agent),
         found,
-        "accept TCP 7400 and 7443 from the cluster, and for egress forwarding from and to interfaces bw*",
+        match dropping.iter().any(|one| one.chain.filters_forwarded && !one.is_opened_by_agent()) {
+            true => "accept TCP 7400 and 7443 from the cluster, and for egress forwarding from and to interfaces bw*",
+            false => "accept TCP 7400 and 7443 from the cluster",
+        },
     )
     .at_worst_a_warning()
 }
