@@ -44,6 +44,10 @@ pub(crate) enum VolumeError {
     Send(#[source] io::Error),
     #[error("the backup is damaged, or not from `bellows volume backup` ({0}); nothing was changed")]
     DamagedBackup(io::Error),
+    #[error("the files do not fit into {0}; pass a larger --size. Nothing was changed")]
+    TooSmall(Bytes),
+    #[error("cannot unpack the files ({0}); nothing was changed")]
+    NotFilled(io::Error),
     #[error("the data from the other node is incomplete or damaged ({0}); nothing was changed")]
     DamagedTransfer(io::Error),
     #[error("its file system has errors, and cannot be checked while it is mounted; stop all replicas that use it")]

@@ -9,7 +9,7 @@ use std::path::Path;
 use bellows_agent_core::Bytes;
 use bellows_runtime::volume::{self, FrozenVolume, OpenVolume, UnmountedVolume};
 use bellows_types::error_chain;
-use bellows_types::volume::{VolumeAction, VolumeFileState, VolumeLabel};
+use bellows_types::volume::{ArchiveHeader, VolumeAction, VolumeFileState, VolumeLabel};
 use tempfile::NamedTempFile;
 
 use super::error::failed_to;
@@ -211,7 +211,7 @@ impl VolumeStore {
     fn receive(
         &self,
         format: StreamFormat,
-        input: impl Read,
+        mut input: impl Read,
         least: Bytes,
         cancellation: &CallCancellation,
     ) -> Result<NamedTempFile, VolumeError> {
@@ -223,7 +223,12 @@ impl VolumeStore {
         if let Some(problem) = volume::missing_requirement() {
             return Err(VolumeError::Refused(problem));
         }
-        let mut reader = StreamReader::new(format, input).map_err(damaged)?;
+        let mut beginning = [0; ArchiveHeader::BYTES];
+        input.read_exact(&mut beginning).map_err(damaged)?;
+        if let Some(header) = ArchiveHeader::parse(&beginning) {
+            return self.filled(least.max(header.size), input);
+        }
+        let mut reader = StreamReader::new(format, beginning.chain(input)).map_err(damaged)?;
         let file = self.unfinished(least.max(Bytes(reader.size)))?;
         while let Some((offset, piece)) = reader.next_piece().map_err(damaged)? {
             cancellation.check()?;
@@ -238,6 +243,18 @@ impl VolumeStore {
         volume.grow(least.0).map_err(failed_to("grow a file in", &self.folder))?;
         volume.mount().and_then(|mounted| mounted.remove_lost_and_found()).map_err(damaged)?;
         Ok(file)
+    }
+
+    /// Returns a new file system with the files of a compressed archive. A cancelled call ends the input.
+    fn filled(&self, size: Bytes, archive: impl Read) -> Result<NamedTempFile, VolumeError> {
+        let file = self.unfinished(size)?;
+        let volume = volume::format(file.path()).and_then(|()| OpenVolume::open(file.path()));
+        let volume = volume.map_err(failed_to("format a file in", &self.folder))?;
+        match zstd::Decoder::new(archive).and_then(|archive| volume.fill(archive.single_frame())) {
+            Ok(()) => Ok(file),
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => Err(VolumeError::TooSmall(size)),
+            Err(error) => Err(VolumeError::NotFilled(error)),
+        }
     }
 }
 

@@ -19,7 +19,8 @@ pub(super) fn is_large(id: u32) -> bool {
     id > MAX_ID
 }
 
-pub(super) fn map(id: u32) -> u32 {
+/// Returns the id that a user or group has in a container.
+pub fn map(id: u32) -> u32 {
     if is_large(id) { FIRST_MAPPED + id % MAPPED_IDS } else { id }
 }
 

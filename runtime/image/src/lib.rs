@@ -63,6 +63,7 @@ pub use download::PartialBlob;
 pub use error::{Error, Result};
 pub use gc::{GcPolicy, GcReport};
 pub use integrity::IntegrityReport;
+pub use large_ids::map as container_id;
 pub use limits::ImageLimits;
 pub use load::{ImageUpload, LoadedImage};
 pub use metadata::{Blob, BlobKind};

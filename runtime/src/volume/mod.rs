@@ -6,9 +6,11 @@
 //! | `offline`, `programs` | format, check and resize a file that is not mounted |
 //! | `space` | keeps the file's space allocated |
 //! | `populate`, `tree_copy` | give an empty volume the image's files |
+//! | `fill` | gives a new volume the files of an archive |
 //! | `temporary` | makes the file system of a writable layer on disk |
 //! | `health` | measures a volume |
 
+mod fill;
 mod health;
 mod offline;
 mod populate;
