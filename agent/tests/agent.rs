@@ -156,6 +156,7 @@ async fn a_crash_starts_the_next_attempt_and_an_unresponsive_replica_is_killed()
     if let Some(to_agent::Body::Orders(batch)) = &mut batch.body {
         batch.specs[0].digest = vec![8; 32];
         batch.orders[0].action = Some(bellows_proto::node::order::Action::Start(bellows_proto::node::Start {
+            predecessor: None,
             app: 1,
             revision: 1,
             spec_digest: vec![8; 32],

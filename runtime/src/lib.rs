@@ -24,7 +24,9 @@ pub use kernel::ids::unused_id;
 pub use kernel::swap::SwapArea;
 #[cfg(feature = "weakened-launcher")]
 pub use net::for_tests as net_for_tests;
-pub use net::{CallSockets, EgressRefusal, InheritedCallSockets, bytes_acknowledged, egress_refusal};
+pub use net::{
+    CallSockets, DOCKER_NAME_SERVER, EgressRefusal, InheritedCallSockets, bytes_acknowledged, egress_refusal,
+};
 pub use net::{ChainManager, DroppingChain, chains_that_block_egress, chains_that_drop_by_default, firewalld};
 pub use net::{INGRESS_ADDRESS, bind_to_ingress_address};
 pub use spec::{ContainerId, ContainerLimits, ContainerSpec, IoLimits, ResourceLimit, User};

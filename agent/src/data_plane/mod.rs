@@ -12,6 +12,7 @@ mod inbox;
 pub(crate) mod link_address;
 mod listeners;
 mod process;
+mod refused_ports;
 mod routes;
 mod socket_dir;
 mod spawn;

@@ -25,6 +25,7 @@ use tokio::sync::mpsc;
 use super::inbox::Inbox;
 use super::listeners::ListeningSockets;
 use super::process::{Greeting, IngressHandle, PendingAnswer};
+use super::refused_ports::RefusingApps;
 use super::routes::KnownRoutes;
 use super::socket_dir::Survivors;
 use super::spawn::{DataPlaneError, IngressSpawner};
@@ -73,6 +74,8 @@ pub(super) struct Supervisor {
     phase: SupervisorPhase,
     pub(super) listeners: ListeningSockets,
     routes: KnownRoutes,
+    /// Only a leader's routes count. A port that the stored ones refuse may be open by now.
+    refusing: RefusingApps,
     /// Locked while it is written.
     routes_file: Arc<Mutex<PathBuf>>,
     /// A leader has sent its list of apps. The stored one may lack the latest ports.
@@ -124,6 +127,7 @@ impl Supervisor {
             listeners,
             routes: KnownRoutes::read(&parts.routes_file, &settings),
             routes_file: Arc::new(Mutex::new(parts.routes_file)),
+            refusing: RefusingApps::default(),
             has_current_routes: false,
             containers: BTreeMap::new(),
             endpoints: BTreeMap::new(),
@@ -350,6 +354,7 @@ impl Supervisor {
         match self.routes.update(&mut update) {
             Ok(affected) => {
                 self.inbox.remove_apps(&affected.removed_apps);
+                self.refusing.update(&*self.runtime, &update, &affected.removed_apps);
                 let is_open = |port| !self.listeners.sockets(ListenerRole::Routes(port)).is_empty();
                 has_other_ports |= affected.ports.iter().any(|port| self.routes.has_port(*port) != is_open(*port));
             }

@@ -34,6 +34,10 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// Changes the CPU, memory and process limits of a running container.
     fn set_limits(&self, id: &ContainerId, limits: &ContainerLimits) -> Result<(), Error>;
     fn restore_egress(&self, ids: &[ContainerId], allowed: bool, targets: &[EgressTarget]) -> Result<(), Error>;
+    /// Names a firewall of another program that drops the egress of containers, and the remedy.
+    fn egress_problem(&self) -> Option<String>;
+    /// Sets the ports of a virtual address to which connections fail at once. Port 0 stands for all.
+    fn set_refused_ports(&self, address_number: u32, ports: &[u16]) -> Result<(), Error>;
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error>;
     fn held_busy_mark(&self, id: &ContainerId) -> Result<Option<OwnedFd>, Error>;
     fn main_thread_state(&self, id: &ContainerId) -> Result<MainThreadState, Error>;
@@ -132,6 +136,12 @@ impl ContainerRuntime for SharedRuntime {
     }
     fn restore_egress(&self, ids: &[ContainerId], allowed: bool, targets: &[EgressTarget]) -> Result<(), Error> {
         self.with(|runtime| runtime.restore_egress(ids, allowed, targets))
+    }
+    fn egress_problem(&self) -> Option<String> {
+        self.with(|runtime| Ok(runtime.egress_problem())).ok()?
+    }
+    fn set_refused_ports(&self, address_number: u32, ports: &[u16]) -> Result<(), Error> {
+        self.with(|runtime| runtime.set_refused_ports(address_number, ports))
     }
     fn usage(&self, id: &ContainerId) -> Result<Usage, Error> {
         self.with(|runtime| runtime.usage(id))

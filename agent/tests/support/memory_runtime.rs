@@ -234,6 +234,14 @@ impl ContainerRuntime for MemoryRuntime {
         Ok(())
     }
 
+    fn egress_problem(&self) -> Option<String> {
+        None
+    }
+
+    fn set_refused_ports(&self, _: u32, _: &[u16]) -> Result<(), Error> {
+        Ok(())
+    }
+
     fn network_access(&self, id: &ContainerId) -> Result<bellows_runtime::handle::NetworkAccess, Error> {
         Err(Error::NoSuchContainer(id.clone()))
     }

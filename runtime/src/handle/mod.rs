@@ -325,6 +325,16 @@ impl Runtime {
         Ok(self.slots.factory().networks.restore_egress(&addresses, allowed, targets)?)
     }
 
+    /// Names a firewall of another program that drops the egress of containers, then ": " and the remedy.
+    pub fn egress_problem(&self) -> Option<String> {
+        self.slots.factory().networks.egress_problem()
+    }
+
+    /// Sets the ports of an app's virtual address to which connections of all containers fail at once. Port 0 stands for all.
+    pub fn set_refused_ports(&self, address_number: u32, ports: &[u16]) -> Result<(), Error> {
+        Ok(self.slots.factory().networks.set_refused_ports(address_number, ports)?)
+    }
+
     /// Returns duplicates of the descriptors with which another process carries a container's traffic.
     pub fn network_access(&self, id: &ContainerId) -> Result<NetworkAccess, Error> {
         let container = self.containers.get(id)?;

@@ -3,13 +3,13 @@
 //! The range is local in the container's namespace, and an `sk_lookup` program selects the sockets. The program is pinned: without it, a
 //! container would reach its own listeners under any app's name while this process restarts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt};
 
@@ -40,6 +40,39 @@ impl CallSockets {
 /// Sockets that have outlived an earlier runtime in another process, by the inode of their network namespace.
 pub type InheritedCallSockets = BTreeMap<u64, CallSockets>;
 
+/// The virtual addresses of apps, and those of their ports to which connections fail at once.
+#[derive(Debug)]
+pub struct AppAddresses {
+    pub range: Ipv4Subnet,
+    refused_map: OwnedFd,
+    /// The contents of the map.
+    refused: Mutex<BTreeSet<SocketAddrV4>>,
+}
+
+impl AppAddresses {
+    pub fn new(range: Ipv4Subnet) -> io::Result<Self> {
+        Ok(Self { range, refused_map: sk_lookup::create_refused_map()?, refused: Mutex::default() })
+    }
+
+    /// Adds the new ports first, so that none is open for a moment. Removes the others also if the map is full.
+    pub fn set_refused(&self, address: Ipv4Addr, ports: &[u16]) -> io::Result<()> {
+        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = |port| SocketAddrV4::new(address, port);
+        let added = ports.iter().try_for_each(|port| {
+            sk_lookup::set_refused(&self.refused_map, at(*port), true)?;
+            refused.insert(at(*port));
+            Ok(())
+        });
+        let opened: Vec<_> =
+            refused.range(at(0)..=at(u16::MAX)).filter(|one| !ports.contains(&one.port())).copied().collect();
+        for target in opened {
+            sk_lookup::set_refused(&self.refused_map, target, false)?;
+            refused.remove(&target);
+        }
+        added
+    }
+}
+
 #[derive(Debug)]
 pub struct CallCapture {
     pub range: Ipv4Subnet,
@@ -54,8 +87,10 @@ pub struct CallCapture {
 }
 
 impl CallCapture {
-    pub fn attach(namespace: BorrowedFd<'_>, range: Ipv4Subnet) -> io::Result<Self> {
-        let (map, link) = sk_lookup::attach(namespace, range.first().into(), netmask(range.prefix()))?;
+    pub fn attach(namespace: BorrowedFd<'_>, apps: &AppAddresses) -> io::Result<Self> {
+        let range = apps.range;
+        let (map, link) =
+            sk_lookup::attach(namespace, &apps.refused_map, range.first().into(), netmask(range.prefix()))?;
         let path = Path::new(PINS).join(sk_lookup::id_and_namespace(&link)?.0.to_string());
         let link = sk_lookup::pin(&link, &path).map(|()| path).map_err(|_| link);
         Ok(Self { range, map, link, generation: 0, in_use: false, sockets: None })

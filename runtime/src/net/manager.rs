@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
-use super::calls::{self, CallCapture, InheritedCallSockets};
+use super::calls::{self, AppAddresses, CallCapture, InheritedCallSockets};
 use super::container::{ContainerNetwork, OpenedInside};
 use super::firewall::Firewall;
 use super::netlink::Netlink;
@@ -43,8 +43,7 @@ pub struct NetworkManager {
     firewall: Firewall,
     /// Part of link names, see [`link_name`].
     generation: AtomicU16,
-    /// The virtual addresses of apps.
-    app_range: Option<Ipv4Subnet>,
+    apps: Option<AppAddresses>,
     /// Pins of earlier processes, by the inode of their namespace.
     earlier_pins: BTreeMap<u64, PathBuf>,
     /// Until their containers are adopted.
@@ -65,7 +64,7 @@ impl NetworkManager {
             sysctls: Sysctls::default(),
             firewall,
             generation,
-            app_range: None,
+            apps: None,
             earlier_pins: BTreeMap::new(),
             inherited: Mutex::default(),
         })
@@ -80,12 +79,26 @@ impl NetworkManager {
             }
         }
         let probe = self.new_namespace(range.first()).map_err(std::io::Error::other);
-        match probe.and_then(|(namespace, _)| CallCapture::attach(namespace.as_fd(), range)) {
-            Ok(_) => self.app_range = Some(range),
+        let attach = |(namespace, _): (OwnedFd, _)| {
+            let apps = AppAddresses::new(range)?;
+            CallCapture::attach(namespace.as_fd(), &apps).map(|_| apps)
+        };
+        match probe.and_then(attach) {
+            Ok(apps) => self.apps = Some(apps),
             Err(error) => {
                 tracing::error!(%error, "replicas on this node cannot call other apps: the kernel needs BPF with sk_lookup and sockmap")
             }
         }
+    }
+
+    pub fn set_refused_ports(&self, address_number: u32, ports: &[u16]) -> Result<(), NetError> {
+        let Some(apps) = &self.apps else { return Ok(()) };
+        let Some(address) = apps.range.address(address_number) else { return Ok(()) };
+        apps.set_refused(address, ports).map_err(NetError::configure(address, "set the refused ports"))
+    }
+
+    pub fn egress_problem(&self) -> Option<String> {
+        self.firewall.egress_problem()
     }
 
     /// Sets the sockets that adopted containers keep. Closes those that were set before and are not used.
@@ -112,7 +125,7 @@ impl NetworkManager {
     }
 
     fn attach_capture(&self, network: &mut ContainerNetwork) -> Result<(), NetError> {
-        let capture = self.app_range.map(|range| CallCapture::attach(network.namespace.as_fd(), range)).transpose();
+        let capture = self.apps.as_ref().map(|apps| CallCapture::attach(network.namespace.as_fd(), apps)).transpose();
         network.calls =
             capture.map_err(NetError::configure(network.address, "attach the BPF program for calls to other apps"))?;
         Ok(())
@@ -177,7 +190,7 @@ impl NetworkManager {
         configure_container_side(address, &inner_routes)?;
         self.configure_host_side(address, &link)?;
         let mut network = ContainerNetwork::new(address, namespace, opened);
-        if let Some(range) = self.app_range {
+        if let Some(AppAddresses { range, .. }) = &self.apps {
             inner_routes
                 .request(vec![messages::local_route(range.first(), range.prefix(), address)])
                 .map_err(NetError::configure(address, "add the route to other apps"))?;

@@ -15,6 +15,7 @@ mod firewall;
 pub mod firewalld;
 mod forwarding;
 mod host_check;
+mod iptables;
 mod manager;
 mod messages;
 mod netlink;
@@ -31,6 +32,7 @@ mod table;
 mod takeover;
 mod targets;
 
+pub use crate::kernel::sk_lookup::DOCKER_NAME_SERVER;
 pub use calls::{CallCapture, CallSockets, InheritedCallSockets};
 pub use connections::tcp_connections;
 pub use container::ContainerNetwork;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bellows_agent_core::AppId;
 use bellows_agent_core::traffic::{Protocol, RoutedApp};
-use bellows_runtime::CallSockets;
+use bellows_runtime::{CallSockets, DOCKER_NAME_SERVER};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::connections::stream::Socket;
@@ -75,7 +75,8 @@ impl IngressWorker {
     async fn accept_call(self: Rc<Self>, caller: Arc<CallingReplica>, stream: TcpStream, client: IpAddr) {
         let _guard = ConnectionGuard::new(self.clone());
         let Ok(SocketAddr::V4(called)) = stream.local_addr() else { return };
-        match AppCall::open(caller, *called.ip(), called.port(), self.state.descriptor_limit) {
+        let address = caller.address(0).filter(|_| *called.ip() == DOCKER_NAME_SERVER).unwrap_or(*called.ip());
+        match AppCall::open(caller, address, called.port(), self.state.descriptor_limit) {
             Some(call) if (call.address, call.port) == (0, 53) => {
                 Box::pin(self.serve_dns_stream(&call.caller, stream)).await
             }

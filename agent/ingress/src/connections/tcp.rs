@@ -27,7 +27,8 @@ use crate::tls::TlsConnection;
 
 /// Default capacity of a pipe.
 const SPLICE_SIZE: usize = 64 << 10;
-/// No readiness check covers an undeclared port, so a call waits for it to listen. These pauses add up to about 30 s.
+/// No readiness check covers an undeclared port or those of `like_docker`, so a call waits for it to listen. These pauses add up
+/// to about 30 s.
 const CLOSED_PORT_PAUSE_STEP: Duration = Duration::from_millis(20);
 const CLOSED_PORT_RETRIES: u32 = 54;
 
@@ -68,10 +69,15 @@ pub(crate) async fn serve<C: TcpClient>(
         .then(|| proxy_protocol::header(ends, entry.caller()));
     // A shutdown does not wait for the connection pools of replicas, which never end by themselves.
     let _active = entry.caller().is_none().then(|| worker.begin_request());
-    let is_undeclared = || {
-        let table = worker.route_table.borrow();
-        table.app(app.id).is_some_and(|app| app.names.all_ports && app.ports.iter().all(|one| one.port != port.number))
+    let is_unchecked = || {
+        let is_undeclared =
+            |app: &RoutedApp| app.names.all_ports && app.ports.iter().all(|one| one.port != port.number);
+        worker.route_table.borrow().app(app.id).is_some_and(|app| app.is_like_docker || is_undeclared(app))
     };
+    // The kernel refuses such calls of replicas. A client from outside has been accepted already.
+    if worker.route_table.borrow().app(app.id).is_some_and(|app| app.refused_ports.contains(&port.number)) {
+        return;
+    }
     let mut pauses = (1..=CLOSED_PORT_RETRIES).map(|retry| CLOSED_PORT_PAUSE_STEP * retry);
     app.note_entry(&entry);
     let mut admission = app.arrive(0, None);
@@ -91,7 +97,7 @@ pub(crate) async fn serve<C: TcpClient>(
         match forward(&worker, &client, permit, port, header.as_deref().unwrap_or_default()).await {
             Ok(()) => return,
             // That says nothing about the replica, which must go on getting the calls to its other ports.
-            Err((permit, DeclineReason::Unreachable)) if is_undeclared() => {
+            Err((permit, DeclineReason::Unreachable)) if is_unchecked() => {
                 drop(permit);
                 let Some(pause) = pauses.next() else {
                     let number = port.number;

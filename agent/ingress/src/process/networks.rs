@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use bellows_agent_core::ReplicaId;
+use bellows_runtime::DOCKER_NAME_SERVER;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::SendFlags;
 
@@ -36,7 +37,8 @@ struct SpareSockets {
     /// Size of the latest batch. It doubles with each one, so that only busy replicas occupy many descriptors.
     batch: u32,
     /// Sends from the name server's address. Being raw, it leaves port 53 to the container.
-    dns: Option<OwnedFd>,
+    /// For replies from the name server's address, and from that of Docker's.
+    dns: [Option<OwnedFd>; 2],
 }
 
 impl AttemptNetwork {
@@ -85,8 +87,7 @@ impl ContainerNetworks {
         network.cloned().ok_or_else(has_ended)
     }
 
-    fn dns_socket(&self, network: &AttemptNetwork) -> io::Result<OwnedFd> {
-        let address = network.name_server.ok_or(io::ErrorKind::Unsupported)?;
+    fn dns_socket(&self, network: &AttemptNetwork, address: Ipv4Addr) -> io::Result<OwnedFd> {
         let socket = self.helper.raw_udp_socket(network.namespace.as_fd())?;
         // It gets a copy of each question, which is never read.
         rustix::net::sockopt::set_socket_recv_buffer_size(&socket, 0)?;
@@ -122,10 +123,13 @@ impl Dialer for ContainerNetworks {
         let length = u16::try_from(message.len() + 8).map_err(io::Error::other)?;
         // Source port, destination port, length, no checksum.
         let header = [53, to.port(), length, 0].map(u16::to_be_bytes);
+        // A question to a loopback address comes from one.
+        let is_to_docker = to.ip().is_loopback();
+        let from = if is_to_docker { Some(DOCKER_NAME_SERVER) } else { network.name_server };
         let mut spare = network.spare();
-        let socket = match &mut spare.dns {
+        let socket = match &mut spare.dns[usize::from(is_to_docker)] {
             Some(socket) => socket,
-            missing => missing.insert(self.dns_socket(&network)?),
+            missing => missing.insert(self.dns_socket(&network, from.ok_or(io::ErrorKind::Unsupported)?)?),
         };
         if !network.is_running() {
             return Err(has_ended());

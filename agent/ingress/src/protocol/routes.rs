@@ -98,6 +98,8 @@ pub fn routed_app(app: AppEntrance, config: &IngressConfig) -> Result<RoutedApp,
         ports: convert_all("ports", entrance.ports)?,
         allow: entrance.allow,
         names: AppNames::from_wire(entrance.project, entrance.aliases, entrance.all_ports),
+        is_like_docker: entrance.like_docker,
+        refused_ports: entrance.refused_ports.into_iter().flat_map(u16::try_from).collect(),
         volumes,
         fallback: entrance.fallback.map(fallback_route).transpose()?,
     })
