@@ -30,6 +30,8 @@ pub(crate) fn entrance_to_wire(entrance: &PublishedApp) -> proto::Entrance {
         project: entrance.names.project.clone().unwrap_or_default(),
         aliases: entrance.names.aliases.clone(),
         all_ports: entrance.names.all_ports,
+        like_docker: entrance.is_like_docker,
+        refused_ports: entrance.refused_ports.iter().copied().map(u32::from).collect(),
         ports: entrance.ports.iter().map(Into::into).collect(),
         drain_deadline_ms: entrance.drain_deadline.0,
         volume_generations: entrance

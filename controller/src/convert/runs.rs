@@ -30,6 +30,8 @@ pub(super) fn run_change_to_log(RunChange { subject, step }: &RunChange) -> wire
         }
         RunStep::DependenciesMet(revision) => Step::DependenciesMet(revision.0),
         RunStep::DataOpened(revision) => Step::DataOpened(revision.0),
+        RunStep::ServiceExited(ended) => Step::ServiceExited(terminated_to_log(ended)),
+        RunStep::SetStopped(is_stopped) => Step::SetStopped(*is_stopped),
     };
     wire::RunChange { subject: subject.0, step: Some(step) }
 }
@@ -50,6 +52,8 @@ pub(super) fn run_change_from_log(change: wire::RunChange) -> Result<Box<RunChan
         Step::Skip(skipped) => RunStep::Skip { scheduled: Timestamp(skipped.scheduled_unix_ms), cause: skipped.cause },
         Step::DependenciesMet(revision) => RunStep::DependenciesMet(RevisionNumber(revision)),
         Step::DataOpened(revision) => RunStep::DataOpened(RevisionNumber(revision)),
+        Step::ServiceExited(ended) => RunStep::ServiceExited(terminated_from_log(ended)?),
+        Step::SetStopped(is_stopped) => RunStep::SetStopped(is_stopped),
     };
     Ok(Box::new(RunChange { subject: AppId(change.subject), step }))
 }
@@ -65,6 +69,9 @@ pub(super) fn runs_to_log(runs: &AppRuns) -> Option<wire::AppRuns> {
         scheduled_until_unix_ms: runs.scheduled_until.0,
         waits: runs.waits,
         data_opened_by: runs.data_opened_by.map(|revision| revision.0),
+        stopped: runs.is_stopped,
+        last_exit: runs.last_exit.as_deref().map(terminated_to_log),
+        exited: runs.has_exited,
         skipped_since_unix_ms: runs.skipped.as_ref().map(|(since, _)| since.0),
         skip_cause: runs.skipped.as_ref().map(|(_, cause)| cause.clone()).unwrap_or_default(),
         succeeded_unix_ms: runs.succeeded_at.map(|at| at.0),
@@ -84,6 +91,9 @@ pub(super) fn runs_from_log(runs: wire::AppRuns) -> Result<AppRuns> {
         scheduled_until: Timestamp(runs.scheduled_until_unix_ms),
         waits: runs.waits,
         data_opened_by: runs.data_opened_by.map(RevisionNumber),
+        is_stopped: runs.stopped,
+        last_exit: runs.last_exit.map(terminated_from_log).transpose()?.map(Box::new),
+        has_exited: runs.exited,
     })
 }
 

@@ -38,7 +38,7 @@ const FORMAT: u32 = 10;
 /// The defaults of level 4 do not count: an earlier release applies its own.
 fn format(model: &Model) -> u32 {
     let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
-    if model.apps.values().any(|app| app.rollout != Default::default() || app.runs.data_opened_by.is_some())
+    if model.apps.values().any(|app| app.rollout != Default::default() || app.runs.needs_rollouts_level())
         || model.keys.iter().any(|reply| matches!(reply.change, Change::SetRollout { .. }))
         || specs().any(|spec| spec.field_of_rollouts_level().is_some())
     {

@@ -119,6 +119,10 @@ fn of_node(
     if server.reported.disk_free_bytes < server.reported.disk_bytes / 20 && !status.facts.is_disk_full {
         add(format!("its disk has only {} MiB free", server.reported.disk_free_bytes >> 20), MAKE_ROOM);
     }
+    let has_egress = || core.model().apps.values().any(|app| app.current.spec.has_egress());
+    if let Some((cause, next_step)) = server.reported.egress_problem.split_once(": ").filter(|_| has_egress()) {
+        add(format!("its replicas cannot reach other machines, because {cause}"), next_step);
+    }
     if server.clock_difference_ms > MAX_CLOCK_DIFFERENCE_MS {
         add(
             format!("its clock differs from the leader's by {} s", server.clock_difference_ms / 1_000),
@@ -277,10 +281,17 @@ pub(crate) async fn explain_calls(
 ) -> Result<Vec<Explanation>, Status> {
     let telemetry = services.telemetry.clone();
     let read = move |core: &Core| {
-        let (app, telemetry) = (core.view().find_app(&tenant, &name)?.id, telemetry.lock());
-        let counters = telemetry.apps.get(&app)?;
+        let declared = core.view().find_app(&tenant, &name)?;
+        let (app, telemetry) = (declared.id, telemetry.lock());
+        let without_requests = Default::default();
+        let counters = telemetry.apps.get(&app).unwrap_or(&without_requests);
         let (refused, open) = (counters.refused_calls, counters.tcp_connections());
         let answers = [
+            (
+                "Why does its egress fail?",
+                super::egress::blocked_egress(core, &telemetry, Some(app))
+                    .filter(|_| declared.current.spec.has_egress()),
+            ),
             (
                 "Which node does not serve its routes?",
                 counters.listen_failure().map(|(node, problem)| format!("{} {problem}", core.model().node_name(node))),

@@ -249,7 +249,7 @@ impl Session {
 
 fn started_spec(order: &Order) -> Option<SpecKey> {
     match order.action {
-        OrderAction::Start { app, revision, digest } => Some((app, revision, digest)),
+        OrderAction::Start { app, revision, digest, .. } => Some((app, revision, digest)),
         OrderAction::Park
         | OrderAction::Unpark
         | OrderAction::Stop { .. }

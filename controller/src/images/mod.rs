@@ -4,6 +4,7 @@
 //! so that a revision still starts when its registry is down or its tag is deleted.
 
 pub(crate) mod blobs;
+pub(crate) mod config;
 mod maintenance;
 mod pull;
 mod registries;

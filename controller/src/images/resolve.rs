@@ -5,12 +5,11 @@ use std::collections::btree_map::Entry;
 use std::time::{Duration, Instant};
 
 use bellows_core::Core;
-use bellows_core::input::Request;
+use bellows_core::input::{ImageFacts, Request};
 use bellows_core::model::apply::nearest;
 use bellows_image::Digest;
 use bellows_proto::types::RegistryEndpoint;
 use bellows_registry::{ImageReference, RegistryError};
-use bellows_types::app::mounts::is_within;
 use bellows_types::image_name::NOT_BUILT;
 use bellows_types::{AppSpec, Bytes, is_same_image};
 use tokio::time::timeout;
@@ -36,28 +35,17 @@ enum KnownImage {
     Unknown,
 }
 
-struct ResolvedImage {
+#[derive(Clone)]
+pub(crate) struct ResolvedImage {
     digest: String,
-    notice: Option<String>,
-    /// The image's `VOLUME`s.
-    data_paths: Vec<String>,
-}
-
-impl ResolvedImage {
-    /// Also warns of each `VOLUME` on which nothing is mounted.
-    fn notices(&self, spec: &AppSpec) -> Vec<String> {
-        let bare = self
-            .data_paths
-            .iter()
-            .filter(|path| !spec.mounts.paths().iter().any(|(_, mounted)| is_within(path, mounted)));
-        let warn =
-            |path| format!("the image keeps data in {path:?}, which is lost with each replica: add it to `volumes`");
-        self.notice.clone().into_iter().chain(bare.take(8).map(warn)).collect()
-    }
+    /// For the operator.
+    pub(crate) notice: Option<String>,
+    /// `None` if no controller has its config.
+    pub(crate) facts: Option<ImageFacts>,
 }
 
 impl ImageService {
-    /// Sets the digests of the specs, and returns notices for the operator about each. `by` is `None` for a dry run.
+    /// Sets the digests of the specs, and returns the image of each. `by` is `None` for a dry run.
     ///
     /// Apps often share an image, so each registry and each config is consulted once for a name.
     pub(crate) async fn resolve_all(
@@ -65,7 +53,7 @@ impl ImageService {
         specs: Vec<&mut AppSpec>,
         pull: bool,
         by: Option<&ApiCall>,
-    ) -> Result<Vec<Vec<String>>, Status> {
+    ) -> Result<Vec<ResolvedImage>, Status> {
         let name_of =
             |spec: &AppSpec| if spec.image_digest.is_empty() { spec.image.clone() } else { spec.image_digest.clone() };
         let keys: Vec<_> = specs.iter().map(|spec| (spec.tenant.clone(), spec.name.clone(), name_of(spec))).collect();
@@ -73,7 +61,7 @@ impl ImageService {
             keys.iter().map(|(tenant, app, name)| look_up(core, tenant, app, name)).collect::<Vec<_>>()
         };
         let mut resolved: BTreeMap<(TenantImage, KnownImage), ResolvedImage> = BTreeMap::new();
-        let mut notices = Vec::new();
+        let mut images = Vec::new();
         for (spec, known) in specs.into_iter().zip(self.driver.read(look_up_all).await?) {
             let image = match resolved.entry(known) {
                 Entry::Occupied(entry) => entry.into_mut(),
@@ -83,9 +71,9 @@ impl ImageService {
                 }
             };
             spec.image_digest.clone_from(&image.digest);
-            notices.push(image.notices(spec));
+            images.push(image.clone());
         }
-        Ok(notices)
+        Ok(images)
     }
 
     async fn resolve(
@@ -110,16 +98,25 @@ impl ImageService {
                 (self.resolve_in_registry(image, by).await?.0.to_string(), None)
             }
         };
-        Ok(ResolvedImage { data_paths: self.data_paths(&digest).await, digest, notice })
+        Ok(ResolvedImage { facts: self.facts(&digest).await, digest, notice })
     }
 
-    async fn data_paths(&self, digest: &str) -> Vec<String> {
-        let Ok(digest) = parse_digest(digest) else { return Vec::new() };
-        // An image that cannot be read is reported when it starts.
-        let config =
-            self.on_disk(move |store| store.read_metadata("config", &store.manifest_blobs(&digest)?[1].digest)).await;
-        let config: serde_json::Value = serde_json::from_slice(&config.unwrap_or_default()).unwrap_or_default();
-        config["config"]["Volumes"].as_object().into_iter().flat_map(|volumes| volumes.keys().cloned()).collect()
+    async fn facts(&self, digest: &str) -> Option<ImageFacts> {
+        let Ok(digest) = parse_digest(digest) else { return Some(ImageFacts::default()) };
+        let read =
+            || self.on_disk(move |store| store.read_metadata("config", &store.manifest_blobs(&digest)?[1].digest));
+        let config = match read().await {
+            Ok(config) => config,
+            // A new leader may not have the image yet. Its config arrives before the layers.
+            Err(_) => {
+                let copied = timeout(HINT_TIMEOUT, self.copy_image(digest)).await;
+                read()
+                    .await
+                    .inspect_err(|error| tracing::warn!(%digest, %error, ?copied, "cannot read an image's config"))
+                    .ok()?
+            }
+        };
+        Some(super::config::read_facts(&config))
     }
 
     /// Fails if garbage collection has removed the image since it was resolved. The caller must hold `gc_lock`.

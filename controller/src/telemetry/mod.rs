@@ -24,6 +24,8 @@ const CURRENT_FOR: Duration = Duration::from_secs(3);
 const WAITING_FOR: Duration = Duration::from_secs(60);
 const REFUSAL_SHOWN_FOR: Duration = Duration::from_secs(600);
 /// More than a node is asked to check.
+/// It ends with commands, which are useless in part.
+const MAX_EGRESS_PROBLEM_CHARS: usize = 1_000;
 const MAX_LINK_FAILURES: usize = 32;
 
 pub(crate) struct Telemetry {
@@ -120,6 +122,7 @@ impl Telemetry {
             failure.cause = truncated(std::mem::take(&mut failure.cause));
         }
         reported.metrics_address = truncated(reported.metrics_address);
+        reported.egress_problem = reported.egress_problem.chars().take(MAX_EGRESS_PROBLEM_CHARS).collect();
         if let Some(certificate) = &mut reported.ingress_certificate {
             certificate.path = truncated(std::mem::take(&mut certificate.path));
         }

@@ -204,6 +204,7 @@ pub async fn register_tiny_image(connection: &mut Connection, store: &Path, name
 pub async fn scale(connection: &mut Connection, tenant: &str, app: &str, replicas: u32) -> Result<u64, Failure> {
     let (tenant, app, idempotency_key) = (tenant.to_owned(), app.to_owned(), connection::idempotency_key());
     let request = wire::ScaleRequest {
+        stopped: None,
         for_ms: 0,
         resume: false,
         tenant,

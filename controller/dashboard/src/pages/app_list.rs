@@ -39,6 +39,9 @@ pub(super) fn slowest(apps: &[ListedApp]) -> Option<&str> {
 pub(super) fn app_state(row: &AppRow, is_job: bool, has_problem: bool, latest: &AppSample) -> (Tone, &'static str) {
     match () {
         () if has_problem => (Tone::Bad, "trouble"),
+        () if row.release.as_ref().is_some_and(|why| matches!(&*why.code, "stopped" | "exited")) => {
+            (Tone::Neutral, "stopped")
+        }
         () if is_job => (Tone::Neutral, "job"),
         () if is_slow(latest) => (Tone::Warning, "slow"),
         () if row.limited.is_some() => (Tone::Warning, "at a limit"),

@@ -93,6 +93,8 @@ pub(super) fn change() -> impl Strategy<Value = Change> {
         gone().prop_map(RunStep::AttemptEnded),
         result().prop_map(RunStep::Stop),
         Just(RunStep::Stopped),
+        any::<bool>().prop_map(RunStep::SetStopped),
+        gone().prop_map(RunStep::ServiceExited),
         (time(), text()).prop_map(|(scheduled, cause)| RunStep::Skip { scheduled, cause }),
         any::<u32>().prop_map(|number| RunStep::DependenciesMet(RevisionNumber(number))),
         any::<u32>().prop_map(|number| RunStep::DataOpened(RevisionNumber(number))),
@@ -136,6 +138,9 @@ fn runs() -> impl Strategy<Value = AppRuns> {
                 scheduled_until,
                 waits,
                 data_opened_by: None,
+                is_stopped: false,
+                last_exit: None,
+                has_exited: false,
                 succeeded_at: waits.then_some(scheduled_until),
                 skipped: (!waits).then(|| (scheduled_until, "late".to_owned())),
             }

@@ -120,7 +120,7 @@ fn advance(readings: &mut ReplicaReadings, elapsed: Millis) {
 }
 
 fn started(order: &Order) -> Option<ReplicaReport> {
-    let OrderAction::Start { app, revision, digest } = order.action else { return None };
+    let OrderAction::Start { app, revision, digest, .. } = order.action else { return None };
     Some(ReplicaReport {
         id: order.replica,
         app,

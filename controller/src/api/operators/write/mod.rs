@@ -3,6 +3,7 @@
 pub(crate) mod certificates;
 pub(crate) mod executions;
 pub(crate) mod freeze;
+mod image_facts;
 pub(crate) mod images;
 pub(crate) mod kill;
 pub(crate) mod node_changes;

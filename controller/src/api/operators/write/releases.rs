@@ -17,8 +17,10 @@ use bellows_types::wire::{convert_required, required};
 use bellows_types::{AppId, Generation, ReplicaId, capability};
 use tonic::Status;
 
+use super::image_facts::add_image_facts;
 use crate::api::operators::arguments::check_name;
 use crate::auth::ApiCall;
+use crate::diagnosis::egress::blocked_egress;
 use crate::services::Services;
 use crate::status::accepted;
 
@@ -49,9 +51,15 @@ impl Services {
                 .unwrap_or_default();
             app_request(by, app).map_err(|status| Status::new(status.code(), format!("{name}{}", status.message())))
         };
+        let volumes: Vec<_> = request.apps.iter().map(|app| app.spec.as_ref()?.image_volumes.clone()).collect();
         let mut apps: Vec<AppRequest> = request.apps.into_iter().map(convert).collect::<Result<_, _>>()?;
         let specs = apps.iter_mut().map(|app| &mut app.spec).collect();
-        let image_notices = self.images.resolve_all(specs, request.pull, (!request.dry_run).then_some(by)).await?;
+        let mut images = self.images.resolve_all(specs, request.pull, (!request.dry_run).then_some(by)).await?;
+        for ((app, image), volumes) in apps.iter_mut().zip(&mut images).zip(volumes) {
+            add_image_facts(app, image.facts.take(), volumes)?;
+        }
+        self.find_empty_folders(by, &mut apps).await?;
+        let egress_notice = self.egress_notice(&apps).await?;
         let unfit_secrets = self.unfit_secrets(&apps).await?;
         let certificates = self.route_certificates(&apps).await?;
         let prune_except = request.prune.then(|| request.keep.into_iter().collect());
@@ -63,11 +71,20 @@ impl Services {
         if let [only] = &changes.apps[..] {
             by.notes.detail(format!("revision {}{}", only.revision, if only.changed { "" } else { ", unchanged" }));
         }
-        for (change, notices) in changes.apps.iter_mut().zip(image_notices) {
+        for (index, (change, image)) in changes.apps.iter_mut().zip(images).enumerate() {
             let own = Some(std::mem::take(&mut change.notice)).filter(|notice| !notice.is_empty());
-            change.notice = notices.into_iter().chain(own).collect::<Vec<_>>().join("; ");
+            let egress = egress_notice.iter().filter(|(app, _)| *app == index).map(|(_, notice)| notice.clone());
+            change.notice = egress.chain(image.notice).chain(own).collect::<Vec<_>>().join("; ");
         }
         Ok(changes)
+    }
+
+    /// Returns the first app with egress and a notice, if a node's firewall blocks it.
+    async fn egress_notice(&self, apps: &[AppRequest]) -> Result<Option<(usize, String)>, Status> {
+        let Some(index) = apps.iter().position(|app| app.spec.has_egress()) else { return Ok(None) };
+        let telemetry = self.telemetry.clone();
+        let read = move |core: &Core| blocked_egress(core, &telemetry.lock(), None);
+        Ok(self.driver.read(read).await?.map(|notice| (index, notice)))
     }
 
     /// Restarts an app, or returns to a revision.
@@ -186,7 +203,8 @@ fn app_request(by: &ApiCall, app: AppToApply) -> Result<AppRequest, Status> {
     let ports_without_protocol = spec.ports_without_protocol.iter().copied().collect();
     let spec: AppSpec = convert_required("spec", Some(spec))?;
     check_name("spec.image", spec.image.clone())?;
-    Ok(AppRequest { spec, expected: app.expected_generation.map(Generation), default_memory, ports_without_protocol })
+    let expected = app.expected_generation.map(Generation);
+    Ok(AppRequest { expected, default_memory, ports_without_protocol, ..spec.into() })
 }
 
 fn admitted_state(known: Option<&App>, app: &AdmittedApp) -> AppChanged {

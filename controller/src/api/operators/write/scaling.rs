@@ -18,11 +18,16 @@ use crate::services::Services;
 
 fn scale_request(by: &ApiCall, message: ScaleRequest) -> Result<Request, Status> {
     by.notes.detail(match message.for_ms {
+        _ if message.stopped == Some(true) => "stop".to_owned(),
+        _ if message.stopped == Some(false) => "start".to_owned(),
         _ if message.resume => "resume".to_owned(),
         0 => format!("to {}", message.replicas),
         length => format!("to {} for {}", message.replicas, Millis(length)),
     });
     let (tenant, name) = by.app(message.tenant, message.app)?;
+    if let Some(is_stopped) = message.stopped {
+        return Ok(Request::SetStopped { tenant, name, is_stopped });
+    }
     let expected = message.expected_generation.map(Generation);
     let replicas_for = match (message.for_ms, message.resume) {
         (0, false) => return Ok(Request::Scale { tenant, name, replicas: message.replicas, expected }),

@@ -6,7 +6,7 @@ use bellows_core::model::command::{Outcome, Refusal};
 use bellows_core::model::operations::OperationPhase;
 use bellows_proto::node::VolumeOperation;
 use bellows_proto::operator::{VolumeList, VolumeTarget};
-use bellows_types::volume::VolumeLabel;
+use bellows_types::volume::{ArchiveHeader, VolumeLabel};
 use bellows_types::{Bytes, NodeId};
 use futures_util::{StreamExt, TryStreamExt};
 use tonic::Status;
@@ -66,7 +66,8 @@ impl Services {
         {
             beginning.extend(data);
         }
-        let size = zstd::zstd_safe::get_frame_content_size(&beginning).ok().flatten().map(Bytes).ok_or_else(|| {
+        let of_backup = || zstd::zstd_safe::get_frame_content_size(&beginning).ok().flatten().map(Bytes);
+        let size = ArchiveHeader::parse(&beginning).map(|header| header.size).or_else(of_backup).ok_or_else(|| {
             Status::failed_precondition(
                 "the backup is damaged, or not from `bellows volume backup`; nothing was changed",
             )
