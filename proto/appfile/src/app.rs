@@ -22,8 +22,8 @@ const DESCRIPTION: &str =
 /// Fields that are missing here are printed at the position at which they are added.
 pub const PRINT_ORDER: &str = "name tenant project kind labels image build command args env schedule retries deadline replicas policy resources \
     user workdir hostname extra_hosts read_only init shm_size ulimits sysctls security \
-    ports all_ports aliases routes concurrency hold slow_start sticky allow egress files secrets volumes host_folders tmpfs \
-    health logs prometheus constraints spread max_per_node priority disruption_budget stop_signal stop_grace drain_deadline \
+    ports all_ports aliases routes concurrency hold slow_start sticky allow egress files secrets volumes image_volumes host_folders \
+    tmpfs health like_docker logs prometheus constraints spread max_per_node priority disruption_budget stop_signal stop_grace drain_deadline \
     depends_on before_release strategy min_ready canary stop_on_errors rollback_after when_cut_off";
 
 thread_local! {
@@ -80,6 +80,7 @@ fn format() -> ValueFormat<DeclaredApp> {
     policy::add_fields(&mut app);
     traffic::add_fields(&mut app);
     security::add_fields(&mut app);
+    super::docker::add_fields(&mut app);
     super::observability::add_fields(&mut app);
     jobs::add_fields(&mut app);
     let mut app = app.inside(|declared: &mut DeclaredApp| &mut declared.spec);

@@ -3,7 +3,8 @@
 use super::yaml::{Position, YamlNode, YamlValue};
 
 /// Fields of Docker Compose and Kubernetes, and what to use instead.
-const FIELDS: [(&str, &str); 24] = [
+const FIELDS: [(&str, &str); 25] = [
+    ("init_containers", "use `before_release` for a migration, or `depends_on` with an app that has `kind: job`"),
     ("volume_mounts", VOLUMES),
     ("mounts", VOLUMES),
     ("environment", "use `env`"),

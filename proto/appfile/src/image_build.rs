@@ -15,7 +15,7 @@ use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
 
 /// The inputs of an image build. The fields mean the same as in a Compose file.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ImageBuild {
     /// A folder or a URL.
     pub context: String,
@@ -28,6 +28,8 @@ pub struct ImageBuild {
     /// Further contexts by name: folders, or URLs such as `docker-image://alpine:3`.
     pub contexts: BTreeMap<String, String>,
     pub secrets: Vec<BuildSecret>,
+    /// Names in the builder's own storage, for `FROM` in other builds.
+    pub tags: Vec<String>,
     pub no_cache: bool,
     pub pull: bool,
     pub always: bool,
@@ -35,7 +37,7 @@ pub struct ImageBuild {
 }
 
 /// A value for `RUN --mount=type=secret`. Exactly one of `file` and `env` is set.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BuildSecret {
     pub id: String,
     pub file: Option<String>,
@@ -43,7 +45,7 @@ pub struct BuildSecret {
 }
 
 /// The network of `RUN` instructions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BuildNetwork {
     #[default]
     Default,
@@ -111,6 +113,9 @@ fn long_form() -> ValueFormat<ImageBuild> {
     block
         .field("secrets", list("a list, for example [{id: npm, file: .npmrc}]", secret()), |build| &mut build.secrets)
         .describe("Values for `RUN --mount=type=secret`, which are not stored in the image");
+    block
+        .field("tags", list("a list, for example [shop-base]", non_empty_text(NOT_BLANK)), |build| &mut build.tags)
+        .describe("Names by which other builds can use the image in `FROM`");
     block
         .field("no_cache", boolean(), |build| &mut build.no_cache)
         .describe("Runs every instruction again in each build [default: false]");

@@ -17,7 +17,7 @@ use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
 
 const ONLY_FOR_JOBS: [&str; 3] = ["schedule", "retries", "deadline"];
-pub const ONLY_FOR_SERVICES: [&str; 22] = [
+pub const ONLY_FOR_SERVICES: [&str; 24] = [
     "replicas",
     "policy",
     "ports",
@@ -30,6 +30,8 @@ pub const ONLY_FOR_SERVICES: [&str; 22] = [
     "sticky",
     "allow",
     "health",
+    "like_docker",
+    "image_volumes",
     "prometheus",
     "spread",
     "max_per_node",

@@ -40,6 +40,7 @@ mod canary;
 mod collections;
 pub mod compose;
 mod container;
+mod docker;
 mod file_sources;
 mod files;
 mod foreign;

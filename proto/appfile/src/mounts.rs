@@ -2,7 +2,7 @@
 
 use bellows_proto::types::{AppSpec, HostFolder, Mounts, SecretMount, TmpfsMount, VolumeMount};
 use bellows_types::app::bounds;
-use bellows_types::app::mounts::{SECRET_SIGNALS, is_file_name, is_secret_template};
+use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, SECRET_SIGNALS, is_file_name, is_secret_template};
 use serde_json::json;
 
 use super::block::{Block, Problems};
@@ -14,8 +14,6 @@ use super::scalars::{NOT_BLANK, boolean, expect, keyword, name, non_empty_text, 
 use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
 
-/// Enough for a small database beside the 1 GiB that PostgreSQL allows its log.
-const DEFAULT_VOLUME_BYTES: u64 = 4 << 30;
 const SECRET_MODE: u32 = 0o400;
 
 pub fn add_fields(app: &mut BlockFormat<AppSpec>) {

@@ -100,6 +100,10 @@ fn one_of(known: impl Iterator<Item = &'static str>, schema_name: &str, kind: &'
             if known.contains(&name.as_str()) {
                 return Some(name);
             }
+            if name.eq_ignore_ascii_case("all") {
+                return field
+                    .reject(problems, format!("\"{name}\" is not a {kind}; list them: [{}]", known.join(", ")));
+            }
             let suggestion =
                 closest(&name, &known).map_or(String::new(), |known| format!("; did you mean \"{known}\"?"));
             field.reject(problems, format!("\"{}\" is not a {kind}{suggestion}", shorten(&name)))

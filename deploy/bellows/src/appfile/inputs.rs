@@ -25,9 +25,25 @@ pub struct ComposeFlags {
     env_files: Vec<PathBuf>,
 }
 
+impl ComposeFlags {
+    fn options(&self, globals: &Globals) -> Result<ComposeOptions, Failure> {
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.to_str()?.to_owned(), value.to_str()?.to_owned())));
+        Ok(ComposeOptions {
+            project_name: self.project_name.clone(),
+            profiles: self.profiles.clone(),
+            env_files: self.env_files.clone(),
+            environment: variables.collect(),
+            working_folder: std::env::current_dir()?,
+            tenant: globals.tenant.clone(),
+        })
+    }
+}
+
 /// What Compose projects have besides their apps.
 #[derive(Default)]
 pub struct ProjectExtras {
+    pub has_project: bool,
     pub secrets: Vec<ProjectSecret>,
     /// Services of other profiles, which `--prune` keeps.
     pub inactive_apps: Vec<String>,
@@ -43,10 +59,10 @@ struct InputFiles {
 
 impl InputFiles {
     /// Each folder with a Compose file begins a project. A single Compose file is merged into the project before it.
-    fn read(paths: &[PathBuf]) -> Result<Self, Failure> {
+    fn read(paths: &[PathBuf], options: &ComposeOptions) -> Result<Self, Failure> {
         let mut inputs = Self::default();
         for path in paths {
-            let of_project = compose::files_in(path);
+            let of_project = if path.is_dir() { compose::files_in(path, options) } else { Vec::new() };
             if !of_project.is_empty() {
                 inputs.projects.push(of_project.iter().map(|path| read_file(path)).collect::<Result<_, _>>()?);
                 continue;
@@ -77,7 +93,8 @@ pub fn load_all(
     flags: &ComposeFlags,
     globals: &Globals,
 ) -> Result<(Vec<DeclaredApp>, ProjectExtras), Failure> {
-    let InputFiles { app_files, projects } = InputFiles::read(paths)?;
+    let options = flags.options(globals)?;
+    let InputFiles { app_files, projects } = InputFiles::read(paths, &options)?;
     if projects.is_empty() && *flags != ComposeFlags::default() {
         return Err(Failure::usage(
             "--project-name, --profile and --env-file are only for Compose files; nothing was sent",
@@ -85,13 +102,13 @@ pub fn load_all(
         .hint("an app file names its project with `project`"));
     }
     let mut by_file = Vec::new();
-    let mut extras = ProjectExtras::default();
+    let mut extras = ProjectExtras { has_project: !projects.is_empty(), ..ProjectExtras::default() };
     for (name, text) in app_files {
         let apps = parse_declared(&name, &text, &globals.tenant).map_err(|problems| invalid_file(&name, problems))?;
         by_file.push((name, apps));
     }
     for files in projects {
-        let project = translate(&files, flags, globals)?;
+        let project = translate(&files, &options, globals)?;
         by_file.push((names(&files), project.apps));
         extras.secrets.extend(project.secrets);
         extras.inactive_apps.extend(project.inactive_apps);
@@ -117,16 +134,36 @@ fn check_duplicates(by_file: &[(String, Vec<DeclaredApp>)]) -> Result<(), Failur
 
 /// Reads exactly one Compose project.
 pub fn load_project(paths: &[PathBuf], flags: &ComposeFlags, globals: &Globals) -> Result<ComposeProject, Failure> {
-    if let Some(folder) = paths.iter().find(|path| path.is_dir() && compose::files_in(path).is_empty()) {
+    let options = flags.options(globals)?;
+    translate(&files_of_project(paths, &options)?, &options, globals)
+}
+
+/// Returns the name of the Compose project in the current folder.
+pub fn current_project(globals: &Globals) -> Result<String, Failure> {
+    let options = ComposeFlags::default().options(globals)?;
+    if let Some(name) = options.environment.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty()) {
+        return Ok(compose::stored_project_name(name));
+    }
+    if compose::files_in(Path::new("."), &options).is_empty() {
+        return Err(Failure::usage("the current folder has no Compose file").hint("name the project"));
+    }
+    let files = files_of_project(&[".".into()], &options)?;
+    compose::project_name(&files, &options).map_err(|problem| {
+        Failure::usage("cannot read the project's name").problems(vec![problem]).hint("name the project")
+    })
+}
+
+fn files_of_project(paths: &[PathBuf], options: &ComposeOptions) -> Result<Vec<ComposeFile>, Failure> {
+    if let Some(folder) = paths.iter().find(|path| path.is_dir() && compose::files_in(path, options).is_empty()) {
         return Err(Failure::not_found(format!(
             "the folder {} has no compose.yaml or docker-compose.yml",
             folder.display()
         ))
         .hint("name the file"));
     }
-    let InputFiles { app_files, projects } = InputFiles::read(paths)?;
-    match (app_files.first(), &projects[..]) {
-        (None, [files]) => translate(files, flags, globals),
+    let InputFiles { app_files, mut projects } = InputFiles::read(paths, options)?;
+    match (app_files.first(), projects.len()) {
+        (None, 1) => Ok(projects.remove(0)),
         (None, _) => Err(Failure::usage("the paths name several projects").hint("import one at a time")),
         (Some((name, _)), _) => Err(Failure::usage(format!("{name} is not a Compose file: it has no `services`"))
             .hint("`bellows apply` takes an app file as it is")),
@@ -138,18 +175,8 @@ fn names(files: &[ComposeFile]) -> String {
 }
 
 /// Prints the notes, unless the output is JSON.
-fn translate(files: &[ComposeFile], flags: &ComposeFlags, globals: &Globals) -> Result<ComposeProject, Failure> {
-    let variables =
-        std::env::vars_os().filter_map(|(name, value)| Some((name.to_str()?.to_owned(), value.to_str()?.to_owned())));
-    let options = ComposeOptions {
-        project_name: flags.project_name.clone(),
-        profiles: flags.profiles.clone(),
-        env_files: flags.env_files.clone(),
-        environment: variables.collect(),
-        working_folder: std::env::current_dir()?,
-        tenant: globals.tenant.clone(),
-    };
-    let project = compose::translate(files, &options).map_err(|problems| {
+fn translate(files: &[ComposeFile], options: &ComposeOptions, globals: &Globals) -> Result<ComposeProject, Failure> {
+    let project = compose::translate(files, options).map_err(|problems| {
         Failure::usage(format!("{} cannot run as it is; nothing was sent", names(files)))
             .problems(problems)
             .hint("to keep the file as it is, name a second one with the changes; `KEY: !reset null` there removes a key or a service")

@@ -4,9 +4,12 @@ use std::path::{Path, PathBuf};
 
 use bellows_proto::types::FileMount;
 use bellows_proto::types::folder_entry::Content;
+use bellows_types::app::names::dashed;
+use bellows_types::shell::shell_word;
 
-use super::build::{can_add_layer, context_folder, instructions};
-use super::draft::AppDraft;
+use super::build::can_add_layer;
+use super::dockerfile::{context_folder, is_copied_to};
+use super::draft::{AppDraft, overlapping, paths_within};
 use super::tree::{ComposeResult, Tree};
 use super::values::{boolean, is_set};
 use crate::file_sources::{self, FileSourceError, MAX_BYTES};
@@ -29,7 +32,8 @@ pub enum BindTranslation {
     ImageLayer,
     NodeFolder,
     Volume {
-        name: String,
+        /// As if the top-level `volumes` declared it.
+        key: String,
     },
 }
 
@@ -60,16 +64,20 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
     }
     let working_folder = &draft.project.options.working_folder;
     let context = context_folder(&draft.app, working_folder).filter(|_| draft.added_layers == 0);
-    if context.as_deref().is_some_and(|context| is_source_tree(draft, context, source)) {
+    let is_in_image = || is_copied_to(&draft.app, working_folder, source, target);
+    // Such a mount only saves a build during development.
+    if context.as_deref() == Some(source) && is_in_image() {
         return match has_database(source) && !is_set(mount, "read_only")? {
             true => mount.refuse(format!("{shown} has a database file, and changes to it cannot be kept; move the database to a named volume, or remove this mount")),
             false => Ok(BindTranslation::LeftOut(IN_IMAGE)),
         };
     }
+    let fill = fill_advice(draft, source);
     if !is_set(mount, "read_only")? && (is_data(source, target) || has_database(source)) {
-        return mount.refuse(format!("{shown} has data, and changes to it cannot be kept; use a named volume and fill it with `bellows cp`, or add `:ro` for a copy"));
+        return mount
+            .refuse(format!("{shown} has data, and changes to it cannot be kept; add `:ro` for a copy, or {fill}"));
     }
-    let remedy = "mount single files, COPY it in a `build`, or fill a named volume with `bellows cp`";
+    let remedy = format!("mount single files, COPY it in a `build`, or {fill}");
     if has_secrets(draft, source) {
         let obstacle = "contains the project's secrets or .env, which `bellows diff` would show";
         return mount.refuse(format!("{shown} {obstacle}; {remedy}"));
@@ -82,7 +90,7 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         Err(error) => return mount.refuse(format!("cannot read {shown}: {error}")),
     };
     if let Some(context) = context
-        && is_copied_to(draft, &context, source, target)
+        && is_in_image()
         && !is_ignored(draft, &context, source)?
     {
         return Ok(BindTranslation::LeftOut(IN_IMAGE));
@@ -90,16 +98,18 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
     if can_add_layer(draft, source, target) {
         return match is_set(mount, "read_only")? || (source.is_file() && has_ending(source, INPUT_ENDINGS)) {
             true => Ok(BindTranslation::ImageLayer),
-            false => mount.refuse(format!("{shown} {obstacle}; add `:ro` to have it built into the image, or fill a named volume with `bellows cp`")),
+            false => mount.refuse(format!("{shown} {obstacle}; add `:ro` to have it built into the image, or {fill}")),
         };
     }
     mount.refuse(format!("{shown} {obstacle}; {remedy}"))
 }
 
-/// Returns what the Dockerfile takes from the context: each destination with its sources.
-fn copies(draft: &AppDraft<'_>) -> impl Iterator<Item = (String, Vec<String>)> {
-    let all = ["COPY", "ADD"].map(|name| instructions(&draft.app, &draft.project.options.working_folder, name));
-    all.into_iter().flatten().filter_map(|mut arguments| Some((arguments.pop()?, arguments)))
+fn fill_advice(draft: &AppDraft<'_>, source: &Path) -> String {
+    let folder = if source.is_dir() { source } else { source.parent().unwrap_or(source) };
+    let key = dashed(&format!("{}-{}", draft.name, folder.file_name().unwrap_or_default().display()));
+    let (volume, folder) = (draft.project.scoped_name(&key), Path::new(".").join(draft.project.shown(folder)));
+    let folder = shell_word(&folder.display().to_string());
+    format!("mount a named volume {key}, and first run `bellows volume fill {volume} {folder}`")
 }
 
 fn is_ignored(draft: &AppDraft<'_>, context: &Path, source: &Path) -> ComposeResult<bool> {
@@ -109,32 +119,15 @@ fn is_ignored(draft: &AppDraft<'_>, context: &Path, source: &Path) -> ComposeRes
     Ok(folders.any(|folder| source.starts_with(context.join(folder))))
 }
 
-/// Returns whether the image has `source` at `target`, as far as the Dockerfile shows without its base image.
-fn is_copied_to(draft: &AppDraft<'_>, context: &Path, source: &Path, target: &str) -> bool {
-    copies(draft).any(|(destination, paths)| {
-        // A relative destination, or one with a variable, shows only how the path ends.
-        let known =
-            if destination.contains('$') { "" } else { destination.trim_start_matches("./").trim_end_matches('.') };
-        let mut rests = paths.iter().filter_map(|path| source.strip_prefix(context.join(path)).ok());
-        rests.any(|rest| Path::new(target).ends_with(Path::new(known).join(rest)))
-    })
-}
-
 /// Returns a folder within `source` that is a volume of another service only.
 pub fn foreign_volume_within(draft: &AppDraft<'_>, source: &Path) -> Option<PathBuf> {
-    let from_source = draft.project.bind_sources.range(source.to_owned()..);
-    let mut within = from_source.take_while(|folder| folder.starts_with(source)).filter(|folder| *folder != source);
+    let mut within = paths_within(&draft.project.bind_sources, source).filter(|folder| *folder != source);
     within.find(|folder| is_missing_or_empty(folder) && bind_sources(draft.service).all(|own| own != **folder)).cloned()
 }
 
 pub fn bind_sources(service: &Tree) -> impl Iterator<Item = PathBuf> {
     let binds = service.items_at("volumes").iter().filter(|mount| mount.scalar_at("type") == Some("bind"));
     binds.filter_map(|mount| mount.get("source")).flat_map(Tree::path)
-}
-
-/// Returns whether the Dockerfile copies this very folder. Such a mount only saves a build during development.
-fn is_source_tree(draft: &AppDraft<'_>, context: &Path, source: &Path) -> bool {
-    source == context && copies(draft).flat_map(|(_, paths)| paths).any(|path| context.join(path) == source)
 }
 
 /// Git cannot store an empty folder, so projects put a file into it.
@@ -163,8 +156,7 @@ fn new_volume(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
     {
         return mount.refuse(format!("{shown} does not exist; create it, or correct the path"));
     }
-    let overlaps = |other: &Path| other != source && (other.starts_with(source) || source.starts_with(other));
-    if let Some(other) = draft.objects.data_folders.iter().find(|other| overlaps(other)) {
+    if let Some(other) = overlapping(&draft.objects.data_folders, source).find(|other| *other != source) {
         let other = draft.project.shown(other);
         return mount
             .refuse(format!("{shown} and {other} overlap, but would be separate volumes; use folders side by side"));
@@ -172,7 +164,7 @@ fn new_volume(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
     // The name must not depend on where the project is checked out.
     let relative =
         source.strip_prefix(&draft.project.model.file.folder).unwrap_or(Path::new(mount.require("source")?.text()?));
-    Ok(BindTranslation::Volume { name: draft.project.scoped_name(&format!("dir-{}", relative.display())) })
+    Ok(BindTranslation::Volume { key: format!("dir-{}", relative.display()) })
 }
 
 fn has_ending(path: &Path, endings: &str) -> bool {
@@ -196,9 +188,8 @@ fn has_database(folder: &Path) -> bool {
 
 fn has_secrets(draft: &AppDraft<'_>, source: &Path) -> bool {
     let model = draft.project.model;
-    let mut files = model.fields_at("secrets").iter().filter_map(|(_, secret)| secret.get("file")).flat_map(Tree::path);
     let has_env_file = model.file.folder.starts_with(source) && model.file.folder.join(".env").is_file();
-    has_env_file || files.any(|file| file.starts_with(source))
+    has_env_file || paths_within(&draft.project.secret_files, source).next().is_some()
 }
 
 fn size(copy: &FileMount) -> usize {

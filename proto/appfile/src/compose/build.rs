@@ -1,35 +1,36 @@
 //! `image` and `build`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::json;
 
 use super::draft::AppDraft;
-use super::load::read_text;
+use super::findings::Consequence;
 use super::process::{labels, variables};
-use super::tree::{ComposeResult, Tree, resolve};
+use super::tree::{ComposeResult, Tree};
 use super::values::boolean;
 use crate::ImageBuild;
 
 pub fn add_image(draft: &mut AppDraft<'_>) -> ComposeResult {
     let service = draft.service;
     // Workers often name the image that the web service builds.
-    let builders = || {
-        draft
-            .project
-            .services()
-            .filter(|other| image_name(service).is_some() && image_name(other) == image_name(service))
-    };
-    let Some(build) = service.get("build").or_else(|| builders().find_map(|other| other.get("build"))) else {
+    let builder = || draft.project.uses.builders.get(image_name(service)?)?.get("build");
+    let Some(build) = service.get("build").or_else(builder) else {
         draft.convert("image", "image", Tree::text);
         let has_image =
             image_name(service).is_some() || service.has("x-bellows.image") || service.has("x-bellows.build");
         return if has_image { Ok(()) } else { service.refuse("needs `image` or `build`") };
     };
-    if let Some(image) = service.get("image") {
-        draft.findings.note(image, "is built, and named after the app; remove `build` to pull it instead");
-    }
     let mut fields = build.empty_map();
+    if let Some(image) = service.get("image") {
+        let text = "is built, and named after the app; remove `build` to pull it instead";
+        draft.findings.note_with(Consequence::Information, image, "", text);
+    }
+    for tag in service.get("image").into_iter().chain(build.items_at("tags")) {
+        if !tag.text()?.is_empty() && !tag.text()?.contains('@') {
+            fields.push("tags", tag.holding(tag.text()?.trim_end_matches(":latest")));
+        }
+    }
     fields.insert("context", context(draft, build.get("context").unwrap_or(&build.holding(".")))?);
     for (key, value) in build.fields().iter().filter(|(_, value)| !value.is_null() && value.scalar() != Some("")) {
         match key.as_str() {
@@ -90,7 +91,7 @@ pub fn add_layer(draft: &mut AppDraft<'_>, mount: &Tree, source: &Path, target: 
     draft.app.set(&format!("build.contexts.{context}"), mount.holding(folder));
 }
 
-fn image_name(service: &Tree) -> Option<&str> {
+pub fn image_name(service: &Tree) -> Option<&str> {
     service.scalar_at("image").map(|name| name.trim_end_matches(":latest")).filter(|name| !name.is_empty())
 }
 
@@ -115,42 +116,4 @@ fn secret(draft: &mut AppDraft<'_>, item: &Tree) -> ComposeResult<Tree> {
     }
     let file = declaration.read("file", Tree::path)?.map(|path| draft.project.shown(&path));
     Ok(item.holding(json!({ "id": item.scalar_at("target").unwrap_or(source), "file": file, "env": variable })))
-}
-
-/// Returns the absolute build context of an app document.
-pub fn context_folder(app: &Tree, working_folder: &Path) -> Option<PathBuf> {
-    let context = app.scalar_at("build.context").filter(|context| !ImageBuild::is_remote(context))?;
-    Some(resolve(working_folder, Path::new(context)))
-}
-
-/// Returns the arguments, without flags, of each `instruction` in the built stage and the stages that it is based on.
-///
-/// The result only guides defaults. A Dockerfile that cannot be read has none; the builder reports that.
-pub fn instructions(app: &Tree, working_folder: &Path, instruction: &str) -> Vec<Vec<String>> {
-    let from_file = || {
-        let name = app.scalar_at("build.dockerfile").unwrap_or("Dockerfile");
-        read_text(&context_folder(app, working_folder)?.join(name), app).ok()
-    };
-    let text = app.scalar_at("build.dockerfile_inline").map(str::to_owned).or_else(from_file).unwrap_or_default();
-    let mut wanted = app.scalar_at("build.target").map(str::to_lowercase);
-    let mut found = Vec::new();
-    let mut of_stage = Vec::new();
-    // A stage is based on an earlier one, so one pass from the end finds all.
-    for line in text.replace("\\\n", " ").lines().rev().filter(|line| !line.contains("--from=")) {
-        let mut words =
-            line.split([' ', '\t', '[', ']', ',', '"']).filter(|word| !word.is_empty() && !word.starts_with("--"));
-        let first = words.next().unwrap_or_default().to_uppercase();
-        let arguments: Vec<String> = words.map(str::to_owned).collect();
-        if first == instruction {
-            of_stage.push(arguments);
-        } else if first == "FROM" {
-            if wanted.is_none() || wanted == arguments.get(2).map(|name| name.to_lowercase()) {
-                found.append(&mut of_stage);
-                wanted = arguments.first().map(|base| base.to_lowercase());
-            }
-            of_stage.clear();
-        }
-    }
-    found.reverse();
-    found
 }

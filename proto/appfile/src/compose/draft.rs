@@ -1,7 +1,7 @@
 //! The state of a service while it is translated.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
@@ -21,8 +21,9 @@ pub struct ProjectSecret {
 #[derive(Default)]
 pub struct ProjectObjects {
     pub secrets: Vec<ProjectSecret>,
+    pub secret_names: BTreeSet<String>,
     /// The folders of bind mounts that have become volumes.
-    pub data_folders: Vec<PathBuf>,
+    pub data_folders: BTreeSet<PathBuf>,
     /// For example `volume shop-data`, and what has that name in the Compose file.
     owners: BTreeMap<String, String>,
 }
@@ -85,4 +86,14 @@ pub fn has_one_replica(app: &Tree) -> bool {
 
 pub fn is_job(app: &Tree) -> bool {
     app.scalar_at("kind") == Some("job")
+}
+
+/// Returns those of the paths that are `folder` or lie within it.
+pub fn paths_within<'p>(paths: &'p BTreeSet<PathBuf>, folder: &Path) -> impl Iterator<Item = &'p PathBuf> {
+    paths.range(folder.to_owned()..).take_while(move |path| path.starts_with(folder))
+}
+
+/// Returns those of the paths that are `folder`, lie within it, or contain it.
+pub fn overlapping<'p>(paths: &'p BTreeSet<PathBuf>, folder: &Path) -> impl Iterator<Item = &'p PathBuf> {
+    folder.ancestors().skip(1).filter_map(|outer| paths.get(outer)).chain(paths_within(paths, folder))
 }

@@ -1,11 +1,12 @@
 //! Completes what a `policy` needs: a port, its protocol and a target. Other ports are TCP, which carries any protocol.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use bellows_types::app::names::is_well_known_tcp_port;
 use serde_json::json;
 
-use super::build::instructions;
+use super::dockerfile::instructions;
 use super::findings::ComposeFindings;
 use super::tree::{ComposeResult, Tree};
 use crate::file_sources::{self, as_text};
@@ -13,6 +14,8 @@ use bellows_proto::types::folder_entry::Content;
 
 const TARGETS: [&str; 6] = ["concurrency", "requests_per_second", "cpu", "memory", "metrics", "schedule"];
 const CONCURRENT_REQUESTS: u32 = 10;
+/// How far the start of a block in a configuration file is searched.
+const MAX_BLOCK_BYTES: usize = 4_096;
 const TLS_PORTS: [u16; 2] = [443, 8443];
 /// What stands before the address of a server that does not speak HTTP/1.
 const OTHER_PROTOCOLS: [&str; 7] =
@@ -21,6 +24,7 @@ const OTHER_PROTOCOLS: [&str; 7] =
 pub fn complete_all(apps: &mut [Tree], folder: &Path, findings: &mut ComposeFindings) {
     let has_policy = apps.iter().any(|app| app.has("policy"));
     let settings = if has_policy { apps.iter().map(|app| settings_of(app, folder)).collect() } else { String::new() };
+    let settings = HostMentions::new(&settings);
     for app in apps {
         if app.has("policy") {
             let completed = complete(app, &settings, folder, findings);
@@ -44,7 +48,12 @@ fn set_protocols(app: &mut Tree) {
     }
 }
 
-fn complete(app: &mut Tree, settings: &str, folder: &Path, findings: &mut ComposeFindings) -> ComposeResult {
+fn complete(
+    app: &mut Tree,
+    settings: &HostMentions<'_>,
+    folder: &Path,
+    findings: &mut ComposeFindings,
+) -> ComposeResult {
     let policy = app.require("policy")?.clone();
     policy.map()?;
     let has_target = TARGETS.iter().any(|target| policy.has(target));
@@ -94,7 +103,7 @@ fn settings_of(app: &Tree, folder: &Path) -> String {
     let mut texts = texts_at(app, &["command", "args", "env", "files"]);
     let mounted = app.items_at("files").iter().filter_map(|file| file.scalar_at("from")).map(|path| folder.join(path));
     let context = folder.join(app.scalar_at("build.context").unwrap_or_default());
-    let built_in = instructions(app, folder, "COPY").into_iter().filter_map(|arguments| match &arguments[..] {
+    let built_in = instructions(app, folder, &["COPY"]).into_iter().filter_map(|(_, arguments)| match &arguments[..] {
         [source, target] if target.starts_with("/etc/") => Some(context.join(source)),
         _ => None,
     });
@@ -116,31 +125,50 @@ fn texts_at(app: &Tree, fields: &[&str]) -> Vec<String> {
     values.filter_map(Tree::scalar).map(str::to_owned).collect()
 }
 
-/// Returns the text before and after each use of a whole host name.
-fn mentions<'t>(text: &'t str, host: &'t str) -> impl Iterator<Item = (&'t str, &'t str)> {
-    let is_in_name = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    let all = text.match_indices(host).map(move |(start, _)| (&text[..start], &text[start + host.len()..]));
-    all.filter(move |(before, after)| !before.ends_with(is_in_name) && !after.starts_with(is_in_name))
+/// A text, and the positions of the words in it that can be host names.
+struct HostMentions<'t> {
+    text: &'t str,
+    starts: BTreeMap<&'t str, Vec<usize>>,
+}
+
+impl<'t> HostMentions<'t> {
+    fn new(text: &'t str) -> Self {
+        let mut starts = BTreeMap::<_, Vec<_>>::new();
+        for word in
+            text.split(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c)).filter(|word| !word.is_empty())
+        {
+            starts.entry(word).or_default().push(word.as_ptr().addr() - text.as_ptr().addr());
+        }
+        Self { text, starts }
+    }
+
+    /// Returns the text before and after each use of a whole host name.
+    fn of(&self, host: &str) -> impl Iterator<Item = (&'t str, &'t str)> {
+        self.starts.get(host).into_iter().flatten().map(|&start| {
+            let from = (start.saturating_sub(MAX_BLOCK_BYTES)..start).find(|at| self.text.is_char_boundary(*at));
+            (&self.text[from.unwrap_or(start)..start], &self.text[start + host.len()..])
+        })
+    }
 }
 
 fn leading_port(text: &str) -> Option<u16> {
     text.split(|c: char| !c.is_ascii_alphanumeric()).next()?.parse().ok().filter(|port| *port > 0)
 }
 
-fn called_port(text: &str, host: &str) -> Option<u16> {
-    let written = mentions(text, host).find_map(|(_, after)| leading_port(after.strip_prefix(':')?));
+fn called_port(text: &HostMentions<'_>, host: &str) -> Option<u16> {
+    let written = text.of(host).find_map(|(_, after)| leading_port(after.strip_prefix(':')?));
     written.or_else(|| {
-        mentions(text, host).any(|(before, after)| before.ends_with("http://") && !after.starts_with(':')).then_some(80)
+        text.of(host).any(|(before, after)| before.ends_with("http://") && !after.starts_with(':')).then_some(80)
     })
 }
 
 /// Also follows an `upstream` block of nginx that has the host.
-fn is_called_without_http(text: &str, host: &str) -> bool {
-    let upstreams = mentions(text, host).filter_map(|(before, _)| {
+fn is_called_without_http(text: &HostMentions<'_>, host: &str) -> bool {
+    let upstreams = text.of(host).filter_map(|(before, _)| {
         let (name, block) = before.rsplit_once("upstream ")?.1.split_once('{')?;
         (!block.contains('}')).then_some(name.trim())
     });
-    let mut calls = upstreams.chain([host]).flat_map(|name| mentions(text, name));
+    let mut calls = upstreams.chain([host]).flat_map(|name| text.of(name));
     calls.any(|(before, _)| OTHER_PROTOCOLS.iter().any(|word| before.trim_end().ends_with(word)))
 }
 
@@ -151,7 +179,9 @@ fn own_port(app: &Tree, folder: &Path) -> Option<u16> {
     let bound = ["0.0.0.0:", "[::]:", " :", "--port ", "--port="]
         .iter()
         .find_map(|before| leading_port(command.split_once(before)?.1));
-    let checked = || ["localhost", "127.0.0.1"].iter().find_map(|host| called_port(&check, host));
-    let exposed = || instructions(app, folder, "EXPOSE").iter().flatten().find_map(|port| leading_port(port));
+    let checked = || ["localhost", "127.0.0.1"].iter().find_map(|host| called_port(&HostMentions::new(&check), host));
+    let exposed = || {
+        instructions(app, folder, &["EXPOSE"]).iter().flat_map(|(_, ports)| ports).find_map(|port| leading_port(port))
+    };
     bound.or_else(checked).or_else(|| exposed().filter(|_| command.is_empty()))
 }

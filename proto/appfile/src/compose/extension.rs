@@ -37,7 +37,7 @@ pub fn apply(draft: &mut AppDraft<'_>) -> ComposeResult {
     if fields.has("policy")
         && let Some(replicas) = draft.app.remove("replicas")
     {
-        draft.findings.note(&replicas, "has no effect: the policy decides; set its `min`");
+        draft.findings.no_effect(&replicas, "the policy decides; set its `min`");
     }
     merge(&mut draft.app, &fields);
     Ok(())

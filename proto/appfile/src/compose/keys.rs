@@ -14,8 +14,9 @@ const TRANSLATED: &str = "image command entrypoint environment env_file labels l
     ports expose networks network_mode container_name links extra_hosts volumes volumes_from tmpfs secrets configs \
     depends_on restart stop_signal stop_grace_period \
     healthcheck.test healthcheck.interval healthcheck.timeout healthcheck.retries healthcheck.disable \
+    healthcheck.start_period healthcheck.start_interval \
     build.context build.dockerfile build.dockerfile_inline build.args build.target build.labels build.additional_contexts \
-    build.secrets build.no_cache build.pull build.network \
+    build.secrets build.no_cache build.pull build.network build.tags \
     deploy.mode deploy.replicas deploy.placement.constraints deploy.placement.max_replicas_per_node \
     deploy.resources.limits.cpus deploy.resources.limits.memory deploy.resources.limits.pids \
     deploy.resources.reservations.cpus deploy.resources.reservations.memory \
@@ -39,7 +40,6 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ("memswap_limit mem_swappiness oom_kill_disable oom_score_adj", "the node manages memory within `mem_limit`"),
     ("cpuset cpu_percent cpu_rt_period cpu_rt_runtime", "use `cpus` or `cpu_shares`"),
     ("blkio_config", "use `resources.io` in x-bellows"),
-    ("healthcheck.start_period healthcheck.start_interval", "the check is repeated until it first passes"),
     ("deploy.placement.preferences", "use `spread` in x-bellows"),
     ("deploy.restart_policy.delay deploy.restart_policy.window", "the delay grows with each crash"),
     (
@@ -47,7 +47,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
         "a rollout continues when its replicas are ready; `rollback_after` in x-bellows undoes one that fails",
     ),
     (
-        "build.cache_from build.cache_to build.tags build.platforms build.provenance build.sbom build.shm_size build.ulimits \
+        "build.cache_from build.cache_to build.platforms build.provenance build.sbom build.shm_size build.ulimits \
          build.isolation build.no_cache_filter",
         "one image is built for the cluster, with the builder's defaults",
     ),
@@ -69,6 +69,11 @@ const REFUSED: &[(&str, &str)] = &[
         "builds do not support it; build the image yourself, and load it with `bellows image load`",
     ),
 ];
+
+/// Returns the keys of a service that have an effect, such as `healthcheck.test`.
+pub fn translated_keys() -> impl Iterator<Item = &'static str> {
+    TRANSLATED.split_whitespace()
+}
 
 pub fn check(draft: &mut AppDraft<'_>) -> ComposeResult {
     WITHOUT_EFFECT.iter().for_each(|(keys, reason)| draft.findings.without_effect(draft.service, keys, reason));

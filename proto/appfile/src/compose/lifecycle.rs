@@ -1,13 +1,18 @@
 //! Health checks, dependencies, restarts, and which services are jobs.
 
+use std::collections::BTreeMap;
+
+use bellows_types::app::RestartPolicy;
+
 use super::draft::{AppDraft, is_job};
+use super::findings::Consequence;
 use super::resources::positive;
 use super::tree::{ComposeResult, Tree};
 use super::values::{boolean, duration_ms, integer, is_set, one_of};
 use crate::jobs::ONLY_FOR_SERVICES;
 use crate::print;
 
-const COMPLETED: &str = "service_completed_successfully";
+pub const COMPLETED: &str = "service_completed_successfully";
 /// Docker retries without end, but `apply --wait` must get a result.
 const RETRIES_ON_FAILURE: u32 = 10;
 
@@ -17,10 +22,7 @@ pub fn add_health_check(draft: &mut AppDraft<'_>) -> ComposeResult {
     if is_set(check, "disable")? {
         return Ok(());
     }
-    let Some(test) = check.get("test") else {
-        draft.findings.note(check, "has no effect: the image's HEALTHCHECK is not run; add `test`");
-        return Ok(());
-    };
+    let Some(test) = check.get("test") else { return Ok(()) };
     let words = test.items().iter().map(Tree::text).collect::<ComposeResult<Vec<_>>>()?;
     let command = match (test.scalar(), &words[..]) {
         (Some(_), script) | (None, ["CMD-SHELL", script @ ..]) if !script.is_empty() => {
@@ -42,7 +44,7 @@ pub fn add_health_check(draft: &mut AppDraft<'_>) -> ComposeResult {
 }
 
 /// Zero means the default.
-fn duration(value: &Tree) -> ComposeResult<Option<String>> {
+pub fn duration(value: &Tree) -> ComposeResult<Option<String>> {
     Ok(Some(duration_ms(value)?).filter(|ms| *ms > 0).map(print::duration))
 }
 
@@ -76,25 +78,44 @@ fn depend_on(draft: &mut AppDraft<'_>, name: &str, place: &Tree) -> ComposeResul
     }
     let is_off = ["scale", "deploy.replicas", "x-bellows.replicas"].iter().any(|key| other.scalar_at(key) == Some("0"));
     if is_off || (other.has("x-bellows.schedule") && place.scalar_at("condition") != Some(COMPLETED)) {
-        draft.findings.note(place, format!("is not waited for, because {name} does not start with the project"));
+        draft.findings.note_with(
+            Consequence::Behavior,
+            place,
+            name,
+            "is not waited for, because it does not start with the project",
+        );
         return Ok(());
     }
     draft.app.push("depends_on", place.holding(draft.project.app_name(name)));
     Ok(())
 }
 
+/// Removes the apps without dependencies, then those that waited only for them, and so on.
 pub fn check_cycles(apps: &[Tree]) -> ComposeResult {
-    let mut waiting: Vec<&Tree> = apps.iter().collect();
-    loop {
-        let names: Vec<&str> = waiting.iter().filter_map(|app| app.scalar_at("name")).collect();
-        waiting
-            .retain(|app| app.items_at("depends_on").iter().filter_map(Tree::scalar).any(|name| names.contains(&name)));
-        let Some(first) = waiting.first() else { return Ok(()) };
-        if waiting.len() == names.len() {
-            let message = format!("the dependencies of {} have a cycle; remove one of them", names.join(", "));
-            return first.require("depends_on")?.refuse(message);
+    let name = |index: usize| apps[index].scalar_at("name").unwrap_or_default();
+    let index_of: BTreeMap<&str, usize> = (0..apps.len()).map(|index| (name(index), index)).collect();
+    let mut unmet = vec![0; apps.len()];
+    let mut dependents = vec![Vec::new(); apps.len()];
+    for (index, app) in apps.iter().enumerate() {
+        for other in app.items_at("depends_on").iter().filter_map(|other| index_of.get(other.scalar()?)) {
+            unmet[index] += 1;
+            dependents[*other].push(index);
         }
     }
+    let mut met: Vec<usize> = (0..apps.len()).filter(|index| unmet[*index] == 0).collect();
+    while let Some(index) = met.pop() {
+        for dependent in &dependents[index] {
+            unmet[*dependent] -= 1;
+            met.extend((unmet[*dependent] == 0).then_some(dependent));
+        }
+    }
+
+    let waiting: Vec<usize> = (0..apps.len()).filter(|index| unmet[*index] > 0).collect();
+    let Some(&first) = waiting.first() else { return Ok(()) };
+    let names: Vec<&str> = waiting.into_iter().map(name).collect();
+    apps[first]
+        .require("depends_on")?
+        .refuse(format!("the dependencies of {} have a cycle; remove one of them", names.join(", ")))
 }
 
 /// Runs after all other keys, because a job loses the fields of services.
@@ -107,12 +128,9 @@ pub fn add_kind(draft: &mut AppDraft<'_>) -> ComposeResult {
     draft.convert("deploy.update_config.order", "strategy", |order| {
         Ok(if one_of(order, &["start-first", "stop-first"])? == "stop-first" { "recreate" } else { "rolling" })
     });
-    let restart = service.get("deploy.restart_policy.condition").or(service.get("restart"));
-    let retries = restart.map(retries).transpose()?.flatten();
+    let restart = restart_key(service);
+    let policy = restart.map(restart_policy).transpose()?;
     if !runs_to_completion(draft)? {
-        const REASON: &str = "a service is restarted whenever it exits; `x-bellows: {kind: job}` runs it to completion";
-        restart.filter(|_| retries.is_some()).into_iter().for_each(|restart| draft.findings.note(restart, REASON));
-        draft.findings.without_effect(service, "deploy.restart_policy.max_attempts", REASON);
         return Ok(());
     }
     if let Some(count) = draft.app.get("replicas").filter(|count| count.scalar() == Some("0")) {
@@ -121,12 +139,13 @@ pub fn add_kind(draft: &mut AppDraft<'_>) -> ComposeResult {
     }
     draft.app.set_default("kind", "job");
     if let Some(restart) = restart {
+        let retries = if let Some(RestartPolicy::OnFailure { max_restarts }) = policy { max_restarts } else { None };
         draft.app.insert("retries", restart.holding(retries.unwrap_or(RETRIES_ON_FAILURE)));
     }
     draft.convert("deploy.restart_policy.max_attempts", "retries", integer);
     for field in ONLY_FOR_SERVICES {
         if let Some(removed) = draft.app.remove(field).filter(|removed| removed.key != service.key) {
-            draft.findings.note(&removed, "has no effect: this service is a job");
+            draft.findings.no_effect(&removed, "this service is a job");
         }
     }
     Ok(())
@@ -140,15 +159,19 @@ pub fn add_default_drain_deadline(AppDraft { app, .. }: &mut AppDraft<'_>) -> Co
     Ok(())
 }
 
-/// Returns `None` for a policy that restarts also after a success.
-fn retries(restart: &Tree) -> ComposeResult<Option<u32>> {
+pub fn restart_key(service: &Tree) -> Option<&Tree> {
+    service.get("deploy.restart_policy.condition").or(service.get("restart"))
+}
+
+pub fn restart_policy(restart: &Tree) -> ComposeResult<RestartPolicy> {
+    let on_failure = |max_restarts| Ok(RestartPolicy::OnFailure { max_restarts });
     if let Some(Ok(count)) = restart.text()?.strip_prefix("on-failure:").map(str::parse) {
-        return Ok(Some(count));
+        return on_failure(Some(count));
     }
     match restart.text()? {
-        "no" | "none" | "false" | "" => Ok(Some(0)),
-        "on-failure" => Ok(Some(RETRIES_ON_FAILURE)),
-        "always" | "unless-stopped" | "any" => Ok(None),
+        "no" | "none" | "false" | "" => on_failure(Some(0)),
+        "on-failure" => on_failure(None),
+        "always" | "unless-stopped" | "any" => Ok(RestartPolicy::Always),
         other => Err(restart.unknown("value", other, &["no", "always", "on-failure", "unless-stopped"])),
     }
 }
@@ -160,14 +183,10 @@ fn runs_to_completion(AppDraft { service, project, name, .. }: &AppDraft<'_>) ->
         }
         _ => one_of(mode, &["replicated", "replicated-job"]),
     })?;
-    let mut conditions =
-        project.services().filter_map(|other| other.get("depends_on")?.field(name)?.scalar_at("condition"));
     Ok(match service.scalar_at("x-bellows.kind") {
         Some(kind) => kind == "job",
         None => {
-            mode == Some("replicated-job")
-                || service.has("x-bellows.schedule")
-                || conditions.any(|one| one == COMPLETED)
+            mode == Some("replicated-job") || service.has("x-bellows.schedule") || project.uses.awaited.contains(name)
         }
     })
 }

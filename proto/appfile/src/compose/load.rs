@@ -1,5 +1,6 @@
 //! Makes one model from a project's files, as `docker compose config` does.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -15,6 +16,7 @@ const PROJECT_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
 const MAX_FILE_BYTES: usize = 4 << 20;
 /// These limits end cycles of `include` and `extends`, and files that multiply each other.
 const MAX_DEPTH: usize = 16;
+const MAX_INCLUDES: usize = 2_048;
 const MAX_EXPANDED_BYTES: usize = 64 << 20;
 /// Merging compares each item of a list or mapping with each other.
 const MAX_ITEMS: usize = 4_096;
@@ -41,32 +43,67 @@ struct ModelLoader<'a> {
     working_folder: &'a Path,
     findings: &'a mut ComposeFindings,
     expanded_bytes: usize,
+    includes: usize,
+    /// The files that `extends` has named, each with the variables that it was read with.
+    extended_files: BTreeMap<(PathBuf, *const Variables), Rc<Tree>>,
 }
 
 /// Returns the merged files. `name` is always set.
 pub fn load(files: &[ComposeFile], options: &ComposeOptions, findings: &mut ComposeFindings) -> ComposeResult<Tree> {
-    let mut loader = ModelLoader { working_folder: &options.working_folder, findings, expanded_bytes: 0 };
-    let first = resolve(&options.working_folder, files.first().map_or(Path::new("compose.yaml"), |file| &file.path));
-    let folder = parent(&first);
-    let start = loader.root(&first, folder, Rc::new(options.environment.clone()));
-    let env_files = options.env_files.iter().map(|path| resolve(&options.working_folder, path)).collect();
-    let mut variables = loader.variables(&start, folder, env_files)?;
-    if variables.contains_key("COMPOSE_FILE") {
-        loader.findings.note(&start, "COMPOSE_FILE has no effect; name each file on the command line");
-    }
-    // The name comes first, because the files can use it as a variable.
-    let given = options.project_name.as_ref().or(variables.get(PROJECT_VARIABLE)).filter(|name| !name.is_empty());
-    let name = match given {
-        Some(name) => name.clone(),
-        None => loader.default_name(files, folder, &variables)?,
-    };
-    variables.insert(PROJECT_VARIABLE.to_owned(), name.clone());
-    let mut model = loader.merged(files, loader.root(&first, folder, Rc::new(variables)), 0)?;
-    model.insert("name", start.holding(name));
+    let mut loader = ModelLoader::new(options, findings);
+    let start = loader.start(files, options)?;
+    let name = start.holding(&*start.file.variables[PROJECT_VARIABLE]);
+    let mut model = loader.merged(files, start, 0)?;
+    model.insert("name", name);
     Ok(model)
 }
 
-impl ModelLoader<'_> {
+pub fn project_name(files: &[ComposeFile], options: &ComposeOptions) -> ComposeResult<String> {
+    let start = ModelLoader::new(options, &mut ComposeFindings::default()).start(files, options)?;
+    Ok(start.file.variables[PROJECT_VARIABLE].clone())
+}
+
+/// Returns the paths in `COMPOSE_FILE`. A `.env` that cannot be read is reported when the project is loaded.
+pub fn files_of_variable(folder: &Path, options: &ComposeOptions) -> Option<Vec<PathBuf>> {
+    let first = resolve(&options.working_folder, folder).join("compose.yaml");
+    let variables =
+        ModelLoader::new(options, &mut ComposeFindings::default()).project_variables(&first, options).ok()?;
+    let value = |name| variables.get(name).map(String::as_str).filter(|value| !value.is_empty());
+    Some(value("COMPOSE_FILE")?.split(value("COMPOSE_PATH_SEPARATOR").unwrap_or(":")).map(PathBuf::from).collect())
+}
+
+impl<'a> ModelLoader<'a> {
+    fn new(options: &'a ComposeOptions, findings: &'a mut ComposeFindings) -> Self {
+        let working_folder = &options.working_folder;
+        Self { working_folder, findings, expanded_bytes: 0, includes: 0, extended_files: BTreeMap::new() }
+    }
+
+    /// Returns an empty model with the project's variables. The name is one of them, because the files can use it.
+    fn start(&mut self, files: &[ComposeFile], options: &ComposeOptions) -> ComposeResult<Tree> {
+        let first = resolve(self.working_folder, files.first().map_or(Path::new("compose.yaml"), |file| &file.path));
+        let mut variables = self.project_variables(&first, options)?;
+        let given = options.project_name.as_ref().or(variables.get(PROJECT_VARIABLE)).filter(|name| !name.is_empty());
+        let name = match given {
+            Some(name) => name.clone(),
+            None => self.default_name(files, parent(&first), &variables)?,
+        };
+        variables.insert(PROJECT_VARIABLE.to_owned(), name);
+        Ok(self.root(&first, parent(&first), Rc::new(variables)))
+    }
+
+    fn project_variables(&mut self, first: &Path, options: &ComposeOptions) -> ComposeResult<Variables> {
+        let value = |name| options.environment.get(name).map_or("", String::as_str);
+        let mut named: Vec<&Path> = options.env_files.iter().map(PathBuf::as_path).collect();
+        if named.is_empty() {
+            named.extend(value("COMPOSE_ENV_FILES").split_terminator(',').map(Path::new));
+        }
+        if named.is_empty() && matches!(&*value("COMPOSE_DISABLE_ENV_FILE").to_lowercase(), "1" | "t" | "true") {
+            return Ok(options.environment.clone());
+        }
+        let place = self.root(first, parent(first), Rc::new(options.environment.clone()));
+        self.variables(&place, parent(first), named.iter().map(|path| resolve(self.working_folder, path)).collect())
+    }
+
     fn root(&self, path: &Path, folder: &Path, variables: Rc<Variables>) -> Tree {
         Tree::root(FileScope { name: shown_path(path, self.working_folder), folder: folder.to_owned(), variables })
     }
@@ -78,7 +115,9 @@ impl ModelLoader<'_> {
         }
         let mut reader = Interpolation::new(&place.file.variables, self.findings);
         for path in files {
-            reader.read_env_file(&read_text(&path, place)?, start_of(&path, self.working_folder), false)?;
+            let text = read_text(&path, place)?;
+            self.expanded_bytes += text.len();
+            reader.read_env_file(&text, start_of(&path, self.working_folder), false)?;
         }
         Ok(reader.into_defined().into_iter().chain(Variables::clone(&place.file.variables)).collect())
     }
@@ -155,6 +194,10 @@ impl ModelLoader<'_> {
 
     fn include(&mut self, mut item: Tree, depth: usize) -> ComposeResult<Tree> {
         check_depth(&item, depth)?;
+        self.includes += 1;
+        if self.includes > MAX_INCLUDES {
+            return item.refuse(format!("files are included more than {MAX_INCLUDES} times; include each file once"));
+        }
         wrap(&mut item, "path");
         item.check_keys("path project_directory env_file")?;
         let files = item.items_at("path").iter().map(referenced_file).collect::<ComposeResult<Vec<_>>>()?;
@@ -162,7 +205,9 @@ impl ModelLoader<'_> {
         let folder = item.read("project_directory", Tree::path)?.unwrap_or_else(|| parent(first).to_owned());
         let env_files = item.items_at("env_file").iter().map(Tree::path).collect::<ComposeResult<_>>()?;
         let variables = self.variables(&item, &folder, env_files)?;
-        self.merged(&files, self.root(first, &folder, Rc::new(variables)), depth)
+        let included = self.merged(&files, self.root(first, &folder, Rc::new(variables)), depth)?;
+        // It is copied into each file that includes it.
+        self.count(&included).map(|()| included)
     }
 
     fn extended(&mut self, service: &Tree, document: &Tree, depth: usize) -> ComposeResult<Tree> {
@@ -171,13 +216,8 @@ impl ModelLoader<'_> {
         check_depth(&extends, depth)?;
         wrap(&mut extends, "service");
         extends.check_keys("service file")?;
-        let other = extends.read("file", |path| {
-            let file = referenced_file(path)?;
-            let mut root = self.root(&file.path, parent(&file.path), path.file.variables.clone());
-            self.documents(&file.text, &root)?.iter().for_each(|document| merge_file(&mut root, document));
-            Ok(root)
-        })?;
-        let document = other.as_ref().unwrap_or(document);
+        let other = extends.read("file", |path| self.extended_file(path))?;
+        let document = other.as_deref().unwrap_or(document);
         let services = document.require("services")?;
         let name = extends.require("service")?.text()?;
         let base = services.field(name).ok_or_else(|| extends.unknown("service", name, &services.names()))?;
@@ -185,6 +225,18 @@ impl ModelLoader<'_> {
         merge(&mut merged, service);
         merged.remove("extends");
         Ok(Tree { tag: service.tag, ..service.with(merged.value) })
+    }
+
+    fn extended_file(&mut self, reference: &Tree) -> ComposeResult<Rc<Tree>> {
+        // The stored tree keeps the variables alive, so no others get their address.
+        let key = (reference.path()?, Rc::as_ptr(&reference.file.variables));
+        if let Some(known) = self.extended_files.get(&key) {
+            return Ok(known.clone());
+        }
+        let file = referenced_file(reference)?;
+        let mut root = self.root(&file.path, parent(&file.path), reference.file.variables.clone());
+        self.documents(&file.text, &root)?.iter().for_each(|document| merge_file(&mut root, document));
+        Ok(self.extended_files.entry(key).or_insert(Rc::new(root)).clone())
     }
 }
 

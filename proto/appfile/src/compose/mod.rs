@@ -16,6 +16,8 @@
 
 mod bind_mounts;
 mod build;
+mod differences;
+mod dockerfile;
 mod documents;
 mod draft;
 mod elastic;
@@ -23,6 +25,7 @@ mod extension;
 mod findings;
 mod keys;
 mod lifecycle;
+mod like_docker;
 mod load;
 mod merge;
 mod mounts;
@@ -43,8 +46,10 @@ use std::path::{Path, PathBuf};
 use self::draft::ProjectObjects;
 pub use self::draft::ProjectSecret;
 use self::findings::ComposeFindings;
+pub use self::keys::translated_keys;
 pub use self::load::{ComposeFile, ComposeOptions};
 use self::project::ProjectModel;
+pub use self::project::stored_project_name;
 use crate::{DeclaredApp, Problem, foreign, yaml};
 
 pub struct ComposeProject {
@@ -55,7 +60,7 @@ pub struct ComposeProject {
     pub secrets: Vec<ProjectSecret>,
     /// The app names of the services whose profiles are not selected.
     pub inactive_apps: Vec<String>,
-    /// What has no effect, or another one than under Docker.
+    /// What has no effect, or another one than under Docker. The most important comes first.
     pub notes: Vec<Problem>,
 }
 
@@ -63,11 +68,8 @@ pub struct ComposeProject {
 pub fn translate(files: &[ComposeFile], options: &ComposeOptions) -> Result<ComposeProject, Vec<Problem>> {
     let mut findings = ComposeFindings::default();
     let project = translate_in_steps(files, options, &mut findings);
-    findings.sort();
-    match project {
-        Some(project) if findings.problems.is_empty() => Ok(ComposeProject { notes: findings.notes, ..project }),
-        _ => Err(findings.problems),
-    }
+    let notes = findings.finish()?;
+    project.map(|project| ComposeProject { notes, ..project }).ok_or_else(Vec::new)
 }
 
 /// Ends after a step with problems, because the next one would report their consequences.
@@ -107,8 +109,26 @@ pub fn is_compose(ComposeFile { path, text }: &ComposeFile) -> bool {
     }
 }
 
-/// Returns the Compose file of a folder and its override file. The list is empty if the folder is no project.
-pub fn files_in(folder: &Path) -> Vec<PathBuf> {
+/// Returns the name that the project of these files has in the cluster. It works also if they cannot be translated.
+pub fn project_name(files: &[ComposeFile], options: &ComposeOptions) -> Result<String, Problem> {
+    load::project_name(files, options).map(|written| stored_project_name(&written))
+}
+
+/// Returns the files that `docker compose` would use in a folder. The list is empty if the folder is no project.
+pub fn files_in(folder: &Path, options: &ComposeOptions) -> Vec<PathBuf> {
+    let usual = usual_files_in(folder);
+    // The variable may be meant for another folder than this one, which has app files.
+    let is_meant = |named: &Vec<PathBuf>| {
+        !usual.is_empty() || named.first().is_some_and(|first| first.is_relative() && folder.join(first).is_file())
+    };
+    match load::files_of_variable(folder, options).filter(is_meant) {
+        Some(named) => named.iter().map(|path| folder.join(path)).collect(),
+        None => usual,
+    }
+}
+
+/// Returns the Compose file of a folder and its override file.
+fn usual_files_in(folder: &Path) -> Vec<PathBuf> {
     let find = |kind: &str| {
         let names = [("compose", "yaml"), ("compose", "yml"), ("docker-compose", "yml"), ("docker-compose", "yaml")];
         names.iter().map(|(stem, end)| folder.join(format!("{stem}{kind}.{end}"))).find(|path| path.is_file())

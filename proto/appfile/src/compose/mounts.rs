@@ -1,21 +1,24 @@
 //! `volumes`, `volumes_from` and `tmpfs`.
 
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use bellows_types::app::mounts::is_within;
+use bellows_types::app::names::{dashed, shortened};
+use bellows_types::shell::shell_word;
 use serde_json::json;
 
 use super::bind_mounts::{self, BindTranslation};
-use super::draft::{AppDraft, has_one_replica, is_job};
-use super::findings::ComposeFindings;
-use super::project::is_external;
+use super::draft::{AppDraft, has_one_replica, is_job, overlapping};
+use super::findings::{ComposeFindings, Consequence};
+use super::project::{ProjectModel, is_external};
 use super::resources::size;
 use super::tree::{ComposeResult, EXTENSION, Tree, resolve};
 use super::values::{is_set, one_of};
 
 /// Docker allows half of the machine's memory. Only the used part counts.
 const TMPFS_SIZE: &str = "1Gi";
-const DATABASE_IMAGES: [&str; 6] = ["postgres", "postgis", "mysql", "mariadb", "mongo", "elasticsearch"];
+const OPTION_IGNORED: &str = "the option has no effect";
 
 pub fn add_all(draft: &mut AppDraft<'_>) -> ComposeResult {
     draft.each("volumes", |draft, mount| add_mount(draft, mount, draft.name));
@@ -26,7 +29,7 @@ pub fn add_all(draft: &mut AppDraft<'_>) -> ComposeResult {
         for option in options.split_terminator(',') {
             match option.strip_prefix("size=") {
                 Some(text) => limit = size(&item.holding(text))?,
-                None => draft.findings.note(item, format!("the option {option} has no effect")),
+                None => draft.findings.note_with(Consequence::NoEffect, item, option, OPTION_IGNORED),
             }
         }
         add_tmpfs(draft, item, &container_path(path), limit);
@@ -51,6 +54,8 @@ fn add_mounts_of_other(draft: &mut AppDraft<'_>, item: &Tree) -> ComposeResult {
     if other.has("volumes_from") || !other.has("volumes") {
         return item.refuse(format!("only the `volumes` of {name} can be used; list the volume in both services"));
     }
+    let text = "gets the `volumes` of that service, but not the VOLUMEs of its image; list those in its `volumes`";
+    draft.findings.note_with(Consequence::Data, item, "", text);
     let own: Vec<_> = draft.service.items_at("volumes").iter().map(target).collect();
     for mut mount in other.items_at("volumes").iter().filter(|mount| !own.contains(&target(mount))).cloned() {
         if mode == "ro" {
@@ -68,10 +73,9 @@ fn add_mount(draft: &mut AppDraft<'_>, mount: &Tree, owner: &str) -> ComposeResu
     mount.read("volume", |options| options.check_keys("nocopy subpath labels"))?;
     mount.read("tmpfs", |options| options.check_keys("size mode"))?;
     for key in ["consistency", "bind.propagation", "bind.selinux", "bind.recursive", "volume.labels", "tmpfs.mode"] {
-        mount
-            .get(key)
-            .into_iter()
-            .for_each(|option| draft.findings.note(option, format!("the option {key} has no effect")));
+        if mount.has(key) {
+            draft.findings.note_with(Consequence::NoEffect, mount, key, OPTION_IGNORED);
+        }
     }
     draft.findings.unsupported(mount, "volume.subpath", "only whole volumes are mounted; use one for each folder");
     let path = container_path(mount.require("target")?.text()?);
@@ -114,41 +118,51 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
         && let Some(inner) = bind_mounts::foreign_volume_within(draft, &source)
     {
         let inner = draft.project.shown(&inner);
-        draft.findings.note(mount, format!("lacks what other services write to {inner}; mount that folder here too"));
+        draft.findings.note_with(
+            Consequence::Data,
+            mount,
+            &inner,
+            "lacks what other services write there; mount that folder here too",
+        );
     }
+    let mut note = |detail: &str, text: &str| draft.findings.note_with(Consequence::Data, mount, detail, text);
     match translation {
-        BindTranslation::LeftOut(reason) => draft.findings.note(mount, format!("has no effect: {reason}")),
+        BindTranslation::LeftOut(reason) => note("", &format!("has no effect: {reason}")),
         BindTranslation::Copy { bytes } => {
             if is_writable {
-                draft.findings.note(
-                    mount,
-                    format!("{shown} is copied and is read-only; add `:ro`, or use a named volume for data"),
-                );
+                note(&shown, "is copied and is read-only; add `:ro`, or use a named volume for data");
             }
             draft.copied_bytes += bytes;
             draft.app.push("files", mount.holding(json!({ "path": path, "from": shown })));
         }
         BindTranslation::ImageLayer => {
-            draft.findings.note(mount, format!("{shown} is large, so it is built into the image, which needs buildah, podman or Docker; writes to it are not kept"));
+            note(
+                &shown,
+                "is large, so it is built into the image, which needs buildah, podman or Docker; writes to it are not kept",
+            );
             super::build::add_layer(draft, mount, &source, path);
         }
         BindTranslation::NodeFolder => {
             let source = source.display().to_string();
             let flag = if is_writable { "--allow-writable-host-folder" } else { "--allow-host-folder" };
-            draft
-                .findings
-                .note(mount, format!("is a folder of the replica's node, and needs the setting {flag} {source}"));
+            note(
+                &format!("{flag} {}", shell_word(&source)),
+                "is a folder of the replica's node, and needs this setting",
+            );
             draft.app.push(
                 "host_folders",
                 mount.holding(json!({ "source": source, "path": path, "writable": is_writable })),
             );
         }
-        BindTranslation::Volume { name } => {
+        BindTranslation::Volume { key } => {
+            let mut volume = unnamed_volume(draft.project, mount, &key);
+            let name = volume.scalar_at("name").unwrap_or_default();
+            note(&format!("{shown} is {name}"), "the data is kept in a volume, not in the project's folder");
             draft.objects.claim(&format!("volume {name}"), &shown, mount)?;
-            draft.findings.note(mount, format!("the data is kept in the volume {name}, not in {shown}"));
-            draft.objects.data_folders.push(source);
+            draft.objects.data_folders.insert(source);
             // A bind mount hides the image's files.
-            return Ok(Some(mount.holding(json!({ "name": name, "copy": false }))));
+            volume.set_default("copy", false);
+            return Ok(Some(volume));
         }
     }
     Ok(None)
@@ -164,9 +178,9 @@ pub fn named_volume(draft: &mut AppDraft<'_>, source: &Tree) -> ComposeResult<Tr
     let name = draft.project.object_name(key, declaration)?;
     draft.objects.claim(&format!("volume {name}"), key, source)?;
     if is_external(declaration)? {
-        draft
-            .findings
-            .note(declaration, format!("is the cluster's volume {name}, not Docker's; it starts empty if it is new"));
+        let text =
+            "is a volume of the cluster, not Docker's; it starts empty, unless `bellows volume fill` has filled it";
+        draft.findings.note_with(Consequence::Data, declaration, &name, text);
     }
     let mut volume = source.holding(json!({ "name": name }));
     declaration.read(EXTENSION, |extension| extension.check_keys("size shared"))?;
@@ -181,22 +195,40 @@ fn anonymous_volume(draft: &mut AppDraft<'_>, mount: &Tree, owner: &str, path: &
     let is_hidden =
         draft.app.items_at("files").iter().filter_map(|file| file.scalar_at("path")).any(|copy| is_within(path, copy));
     if is_for_packages && draft.app.has("build") && !is_hidden {
-        draft.findings.note(mount, "has no effect: the packages of the built image are used");
+        draft.findings.no_effect(mount, "the packages of the built image are used");
         return Ok(None);
     }
-    let name = draft.project.scoped_name(&format!("{owner}{path}"));
+    let volume = unnamed_volume(draft.project, mount, &format!("{owner}{path}"));
+    let name = volume.scalar_at("name").unwrap_or_default();
     draft.objects.claim(&format!("volume {name}"), &format!("{path} of {owner}"), mount)?;
-    draft.findings.note(mount, format!("is the volume {name}, the same for all replicas"));
-    Ok(Some(mount.holding(json!({ "name": name }))))
+    let text = "is kept like a named volume, and is the same for all replicas";
+    draft.findings.note_with(Consequence::Information, mount, name, text);
+    Ok(Some(volume))
 }
 
-/// Docker gives these images an anonymous volume, which Compose keeps when it replaces the container.
-pub fn note_database_without_volume(AppDraft { app, findings, .. }: &mut AppDraft<'_>) -> ComposeResult {
-    let Some(image) = app.get("image") else { return Ok(()) };
-    let name = image.text()?.rsplit('/').next().and_then(|name| name.split([':', '@']).next());
-    let has_storage = ["volumes", "host_folders", "tmpfs"].iter().any(|field| app.has(field));
-    if name.is_some_and(|name| DATABASE_IMAGES.contains(&name)) && !has_storage && !is_job(app) {
-        findings.note(image, "this database loses its data with its replica; add a named volume");
+/// A top-level volume with the same name can set its size.
+fn unnamed_volume(project: &ProjectModel<'_>, mount: &Tree, key: &str) -> Tree {
+    let mut volume = mount.holding(json!({ "name": project.scoped_name(key) }));
+    if let Some(&size) = project.volume_sizes.get(&dashed(key)) {
+        volume.insert("size", size.clone());
+    }
+    volume
+}
+
+/// Docker gives each `VOLUME` of the image an anonymous volume, which Compose keeps when it replaces the container.
+pub fn add_image_volumes(AppDraft { app, project, name, .. }: &mut AppDraft<'_>) -> ComposeResult {
+    if !has_one_replica(app) || app.has("policy") || is_job(app) || app.has("image_volumes") {
+        return Ok(());
+    }
+    let (prefix, start) = (project.image_volume_prefix(name), format!("{}-", dashed(name)));
+    let mut sizes = app.empty_map();
+    for (key, &size) in project.volume_sizes.range(start.clone()..) {
+        let Some(path) = key.strip_prefix(&start) else { break };
+        sizes.insert(&shortened(format!("{prefix}--{path}")), size.clone());
+    }
+    app.set_default("image_volumes.prefix", prefix);
+    if !sizes.fields().is_empty() {
+        app.set("image_volumes.sizes", sizes);
     }
     Ok(())
 }
@@ -205,8 +237,9 @@ pub fn note_database_without_volume(AppDraft { app, findings, .. }: &mut AppDraf
 pub fn keep_with_node_folders(apps: &mut [Tree], inactive: &[Tree], volume: &str, findings: &mut ComposeFindings) {
     let folders = apps.iter().chain(inactive).flat_map(|app| app.items_at("host_folders"));
     let writable = folders.filter(|folder| folder.scalar_at("writable") == Some("true"));
-    let written: Vec<String> = writable.filter_map(|folder| folder.scalar_at("source")).map(str::to_owned).collect();
-    let has_data = |source: &str| written.iter().any(|other| is_within(source, other) || is_within(other, source));
+    let written: BTreeSet<PathBuf> =
+        writable.filter_map(|folder| folder.scalar_at("source")).map(PathBuf::from).collect();
+    let has_data = |source: &str| overlapping(&written, Path::new(source)).next().is_some();
     for app in apps.iter_mut().filter(|app| !app.has("constraints")) {
         let found = app.items_at("host_folders").iter().find(|folder| folder.scalar_at("source").is_some_and(has_data));
         let Some(folder) = found.cloned() else { continue };
@@ -221,23 +254,30 @@ pub fn keep_with_node_folders(apps: &mut [Tree], inactive: &[Tree], volume: &str
 ///
 /// A single replica that writes to one is stopped before its successor starts, as under Docker: two databases would damage the files.
 pub fn share_volumes(apps: &mut [Tree], inactive: &[Tree], findings: &mut ComposeFindings) {
-    let all: Vec<Tree> = apps.iter().chain(inactive).flat_map(|app| app.items_at("volumes")).cloned().collect();
+    let name_of = |volume: &Tree| volume.scalar_at("name").unwrap_or_default().to_owned();
+    // The number of mounts of each volume, and the first size that they have.
+    let mut uses = BTreeMap::<String, (usize, Option<String>)>::new();
+    for volume in apps.iter().chain(inactive).flat_map(|app| app.items_at("volumes")) {
+        let (count, size) = uses.entry(name_of(volume)).or_default();
+        *count += 1;
+        *size = size.take().or_else(|| volume.scalar_at("size").map(str::to_owned));
+    }
     for app in apps {
         let is_single = has_one_replica(app);
         let is_true = |mount: &Tree, field| mount.scalar_at(field) == Some("true");
         let mut may_overlap = app.items_at("host_folders").iter().any(|folder| is_true(folder, "writable"));
         for volume in app.children_at("volumes") {
-            let uses: Vec<&Tree> = all.iter().filter(|other| other.get("name") == volume.get("name")).collect();
-            if !is_single || uses.len() > 1 {
+            let (count, size) = &uses[&name_of(volume)];
+            if !is_single || *count > 1 {
                 volume.set_default("shared", true);
             }
-            if let Some(size) = uses.iter().find_map(|other| other.scalar_at("size")) {
-                volume.set_default("size", size);
+            if let Some(size) = size {
+                volume.set_default("size", &**size);
             }
             may_overlap |= is_true(volume, "shared") && !is_true(volume, "read_only");
         }
         if may_overlap && is_single && !is_job(app) && !app.has("strategy") {
-            findings.note(app, "writes to shared storage, so a rollout stops it first; if two can run at once, set `deploy.update_config.order: start-first`");
+            findings.note_with(Consequence::Information, app, "", "writes to shared storage, so a rollout stops it first; if two can run at once, set `deploy.update_config.order: start-first`");
             app.set_default("strategy", "recreate");
         }
     }

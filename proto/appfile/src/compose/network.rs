@@ -1,5 +1,6 @@
 //! Host names, networks and ports. Ports get their protocol later, because it depends on `x-bellows`.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
@@ -8,7 +9,7 @@ use bellows_types::app::container::OWN_ADDRESS;
 use serde_json::json;
 
 use super::draft::{AppDraft, has_one_replica};
-use super::findings::ComposeFindings;
+use super::findings::{ComposeFindings, Consequence};
 use super::project::ProjectModel;
 use super::tree::{ComposeResult, Tree};
 use super::values::is_set;
@@ -46,10 +47,7 @@ pub fn add_names(draft: &mut AppDraft<'_>) -> ComposeResult {
         );
         aliases.extend_from_slice(network.items_at("aliases"));
     }
-    for link in draft.project.services().flat_map(|other| other.items_at("links")) {
-        let renamed = link.scalar().and_then(|link| link.split_once(':')).filter(|(name, _)| *name == draft.name);
-        aliases.extend(renamed.map(|(_, alias)| link.holding(alias)));
-    }
+    aliases.extend(draft.project.uses.aliases.get(draft.name).into_iter().flatten().cloned());
     aliases.iter().try_for_each(|alias| add_alias(draft, alias))?;
     let mut has_egress = false;
     for name in networks(service) {
@@ -77,7 +75,12 @@ fn add_alias(draft: &mut AppDraft<'_>, alias: &Tree) -> ComposeResult {
     }
     let is_other_service = name != draft.name && draft.project.is_active(&name);
     if is_other_service || draft.objects.claim(&format!("host name {name}"), draft.name, alias).is_err() {
-        draft.findings.note(alias, format!("requests to {name} reach only the other service that has this name"));
+        draft.findings.note_with(
+            Consequence::Behavior,
+            alias,
+            &name,
+            "requests reach only the other service that has this name",
+        );
     } else {
         draft.app.push("aliases", alias.holding(name));
     }
@@ -97,9 +100,9 @@ fn add_extra_hosts(draft: &mut AppDraft<'_>) -> ComposeResult {
     }
     for (place, (name, address)) in entries {
         if address == "host-gateway" {
-            draft.findings.note(place, "has no effect: replicas cannot reach their node");
+            draft.findings.no_effect(place, "replicas cannot reach their node");
         } else if !add_host(&mut draft.app, &name.to_lowercase(), place.holding(address.trim_matches(['[', ']']))) {
-            draft.findings.note(place, "has no effect: a name has only its first address");
+            draft.findings.no_effect(place, "a name has only its first address");
         }
     }
     Ok(())
@@ -132,10 +135,23 @@ fn networks(service: &Tree) -> Vec<&str> {
 }
 
 pub fn note_separate_networks(project: &ProjectModel<'_>, findings: &mut ComposeFindings) {
+    let mut members = BTreeMap::<&str, usize>::new();
+    for network in project.active.iter().flat_map(|(_, service)| networks(service)) {
+        *members.entry(network).or_default() += 1;
+    }
+    if members.values().any(|count| *count == project.active.len()) {
+        return;
+    }
+    // Services with the same networks are apart from the same others.
+    let mut by_networks = BTreeMap::new();
     for (name, service) in &project.active {
+        by_networks.entry(networks(service)).or_insert((name, service));
+    }
+    for (own, (name, service)) in &by_networks {
         let Some(place) = service.get("networks") else { continue };
-        let is_apart = |other: &Tree| !networks(other).iter().any(|network| networks(service).contains(network));
-        if let Some((other, _)) = project.active.iter().find(|(_, other)| is_apart(other)) {
+        if let Some((_, (other, _))) =
+            by_networks.iter().find(|(others, _)| !others.iter().any(|one| own.contains(one)))
+        {
             return findings
                 .note(place, format!("networks do not separate services: {name} and {other} can reach each other"));
         }
@@ -253,9 +269,7 @@ fn publish(
     }
     target.clone().for_each(|port| declare(draft, item, port));
     let Some(published) = published else {
-        draft
-            .findings
-            .note(item, format!("is not published on a random port; write for example {0}:{0}", target.start()));
+        draft.findings.note(item, "is not published on a random port; write both ports, as in 8080:80");
         return Ok(());
     };
     if published.len() != target.len() {

@@ -106,7 +106,7 @@ pub fn add_options(draft: &mut AppDraft<'_>) -> ComposeResult {
         let refusal = match (key, value.text()?) {
             (_, "") | ("runtime", "runc" | "crun") | ("ipc", "private" | "shareable") => continue,
             ("platform", platform) if platform.starts_with("linux") => {
-                draft.findings.note(value, "has no effect: images are chosen for the nodes' processor");
+                draft.findings.no_effect(value, "images are chosen for the nodes' processor");
                 continue;
             }
             ("platform" | "runtime", other) => format!("{other} is not supported; use an ordinary Linux image"),
@@ -145,7 +145,7 @@ fn add_capabilities(draft: &mut AppDraft<'_>) {
     draft.each("cap_drop", |draft, item| {
         let name = name_of(item)?;
         if name != "all" && capabilities::default_number(&name).is_none() {
-            draft.findings.note(item, "has no effect: replicas do not have such a capability");
+            draft.findings.no_effect(item, "replicas do not have such a capability");
         }
         for dropped in capabilities::defaults()
             .filter(|one| (name == "all" || name == *one) && !added.iter().any(|kept| kept == one))

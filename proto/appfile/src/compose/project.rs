@@ -1,15 +1,15 @@
 //! The selected services of a project, and the names of its objects in the cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use bellows_types::app::bounds::MAX_NAME_BYTES;
-use bellows_types::app::names::is_project_name;
-use sha2::{Digest, Sha256};
+use bellows_types::app::names::{dashed, is_project_name, shortened};
 
 use super::bind_mounts::bind_sources;
-use super::findings::ComposeFindings;
-use super::load::ComposeOptions;
+use super::build::image_name;
+use super::findings::{ComposeFindings, Consequence};
+use super::lifecycle::COMPLETED;
+use super::load::{ComposeOptions, SECTIONS};
 use super::tree::{ComposeResult, Tree, shown_path};
 use super::values::is_set;
 
@@ -21,16 +21,64 @@ pub struct ProjectModel<'a> {
     pub inactive: Vec<&'a (String, Tree)>,
     /// Of all services.
     pub bind_sources: BTreeSet<PathBuf>,
+    pub secret_files: BTreeSet<PathBuf>,
+    pub uses: ServiceUses<'a>,
+    /// The sizes in the top-level `volumes`, by the words of their keys.
+    pub volume_sizes: BTreeMap<String, &'a Tree>,
+    active_names: BTreeSet<&'a str>,
+    /// By section and name.
+    declarations: BTreeMap<(&'static str, &'a str), &'a Tree>,
+}
+
+/// What the services say about each other. Each would otherwise have to read all the others.
+#[derive(Default)]
+pub struct ServiceUses<'a> {
+    /// The services for whose success another one waits.
+    pub awaited: BTreeSet<&'a str>,
+    /// The names that `links` give to each service.
+    pub aliases: BTreeMap<&'a str, Vec<Tree>>,
+    /// The first service that builds each image.
+    pub builders: BTreeMap<&'a str, &'a Tree>,
+}
+
+impl<'a> ServiceUses<'a> {
+    fn of(services: &'a [(String, Tree)]) -> Self {
+        let mut uses = Self::default();
+        for (_, service) in services {
+            let awaited =
+                service.fields_at("depends_on").iter().filter(|(_, one)| one.scalar_at("condition") == Some(COMPLETED));
+            uses.awaited.extend(awaited.map(|(name, _)| name.as_str()));
+            for link in service.items_at("links") {
+                if let Some((name, alias)) = link.scalar().and_then(|link| link.split_once(':')) {
+                    uses.aliases.entry(name).or_default().push(link.holding(alias));
+                }
+            }
+            if let Some(image) = image_name(service).filter(|_| service.has("build")) {
+                uses.builders.entry(image).or_insert(service);
+            }
+        }
+        uses
+    }
+}
+
+/// Keeps underscores, so that the controller does not let `my_app` take over the apps of `my-app`.
+pub fn stored_project_name(written: &str) -> String {
+    if is_project_name(written) { written.to_owned() } else { shortened(dashed(written)) }
 }
 
 impl<'a> ProjectModel<'a> {
     pub fn new(model: &'a Tree, options: &'a ComposeOptions, findings: &mut ComposeFindings) -> ComposeResult<Self> {
         let written = model.scalar_at("name").unwrap_or_default();
-        let name = fit(dashed(written));
+        let name = shortened(dashed(written));
         if name.is_empty() {
             return model.refuse("the project's name has no letter or digit; set `name`, or pass --project-name");
         } else if !is_project_name(written) {
-            findings.note(model, format!("the project {written} is called {name} in the cluster"));
+            findings.note_with(
+                Consequence::Information,
+                model,
+                "",
+                &format!("the project {written} is called {name} in the cluster"),
+            );
         }
         findings.without_effect(model, "version", "it is obsolete");
         let services = model.fields_at("services");
@@ -47,35 +95,46 @@ impl<'a> ProjectModel<'a> {
             own.is_empty() || selected.iter().any(|profile| *profile == "*" || own.contains(profile))
         });
         for (_, service) in &inactive {
-            findings.note(service, format!("is left out; select it with --profile {}", profiles(service).join(" or ")));
+            let detail = format!("profile {}", profiles(service).join(" or "));
+            findings.note_with(Consequence::Information, service, &detail, "is left out; select it with --profile");
         }
         if active.is_empty() {
             return model
                 .refuse("the project has no service to run; add one to `services`, or select one with --profile");
         }
-        let bind_sources = services.iter().flat_map(|(_, service)| bind_sources(service)).collect();
-        Ok(Self { name, model, options, active, inactive, bind_sources })
+        let secret_files = model.fields_at("secrets").iter().filter_map(|(_, secret)| secret.get("file"));
+        let size = |(key, volume): &'a (String, Tree)| Some((dashed(key), volume.get("x-bellows.size")?));
+        let of_section =
+            |section| model.fields_at(section).iter().map(move |(name, one)| ((section, name.as_str()), one));
+        Ok(Self {
+            bind_sources: services.iter().flat_map(|(_, service)| bind_sources(service)).collect(),
+            secret_files: secret_files.flat_map(Tree::path).collect(),
+            uses: ServiceUses::of(services),
+            volume_sizes: model.fields_at("volumes").iter().filter_map(size).collect(),
+            active_names: active.iter().map(|(name, _)| name.as_str()).collect(),
+            declarations: SECTIONS.into_iter().flat_map(of_section).collect(),
+            name,
+            model,
+            options,
+            active,
+            inactive,
+        })
     }
 
-    /// Keeps underscores, so that the controller does not let `my_app` take over the apps of `my-app`.
-    pub fn stored_name(&self) -> &str {
-        self.model.scalar_at("name").filter(|written| is_project_name(written)).unwrap_or(&self.name)
-    }
-
-    pub fn services(&self) -> impl Iterator<Item = &'a Tree> + use<'a> {
-        self.model.fields_at("services").iter().map(|(_, service)| service)
+    pub fn stored_name(&self) -> String {
+        stored_project_name(self.model.scalar_at("name").unwrap_or_default())
     }
 
     pub fn is_active(&self, service: &str) -> bool {
-        self.active.iter().any(|(name, _)| name == service)
+        self.active_names.contains(service)
     }
 
-    pub fn find(&self, section: &str, name: &str) -> Option<&'a Tree> {
-        self.model.get(section)?.field(name)
+    pub fn find(&self, section: &'static str, name: &str) -> Option<&'a Tree> {
+        self.declarations.get(&(section, name)).copied()
     }
 
     /// Returns the top-level declaration to which `reference` refers.
-    pub fn declared(&self, section: &str, name: &str, reference: &Tree) -> ComposeResult<&'a Tree> {
+    pub fn declared(&self, section: &'static str, name: &str, reference: &Tree) -> ComposeResult<&'a Tree> {
         self.find(section, name).ok_or_else(|| match self.model.get(section) {
             Some(all) => reference.unknown(section.trim_end_matches('s'), name, &all.names()),
             None => reference.problem(format!("\"{name}\" is not declared; add it to `{section}` at the top level")),
@@ -84,13 +143,13 @@ impl<'a> ProjectModel<'a> {
 
     /// Two projects can arrive at the same name. The controller refuses the second, because an app stores its project.
     pub fn app_name(&self, service: &str) -> String {
-        fit(format!("{}-{}", self.name, dashed(service)))
+        shortened(format!("{}-{}", self.name, dashed(service)))
     }
 
     /// Volumes and secrets store no project, so their names must show where it ends: `a-b-c` belongs to `a-b`, `a--b-c` to `a`.
     pub fn scoped_name(&self, name: &str) -> String {
         let name = dashed(name);
-        fit(format!("{}{}{name}", self.name, if name.contains('-') { "--" } else { "-" }))
+        shortened(format!("{}{}{name}", self.name, if name.contains('-') { "--" } else { "-" }))
     }
 
     /// Returns the name of a declared volume or secret in the cluster.
@@ -104,6 +163,11 @@ impl<'a> ProjectModel<'a> {
         })
     }
 
+    /// Returns the start of the names of a service's volumes for the `VOLUME`s of its image.
+    pub fn image_volume_prefix(&self, service: &str) -> String {
+        format!("{}--{}", self.name, dashed(service))
+    }
+
     pub fn shown(&self, path: &Path) -> String {
         shown_path(path, &self.options.working_folder)
     }
@@ -115,20 +179,4 @@ pub fn is_external(declaration: &Tree) -> ComposeResult<bool> {
 
 fn profiles(service: &Tree) -> Vec<&str> {
     service.items_at("profiles").iter().filter_map(Tree::scalar).collect()
-}
-
-/// Keeps letters and digits, with one dash for anything between them.
-fn dashed(name: &str) -> String {
-    let words: Vec<&str> = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
-    words.join("-").to_lowercase()
-}
-
-/// Replaces the end of a long ASCII name by a hash.
-fn fit(name: String) -> String {
-    const DIGITS: usize = 10;
-    if name.len() <= MAX_NAME_BYTES {
-        return name;
-    }
-    let hash = format!("{:x}", Sha256::digest(&name));
-    format!("{}{}", &name[..MAX_NAME_BYTES - DIGITS], &hash[..DIGITS])
 }

@@ -1,6 +1,7 @@
 //! `secrets` and `configs`.
 
 use bellows_types::app::mounts::MAX_SECRET_BYTES;
+use bellows_types::shell::shell_word;
 use serde_json::json;
 
 use super::draft::{AppDraft, ProjectSecret};
@@ -52,7 +53,7 @@ pub fn declared_secret(draft: &mut AppDraft<'_>, source: &Tree) -> ComposeResult
     );
     let name = draft.project.object_name(key, declaration)?;
     draft.objects.claim(&format!("secret {name}"), key, source)?;
-    if is_external(declaration)? || draft.objects.secrets.iter().any(|secret| secret.name == name) {
+    if is_external(declaration)? || !draft.objects.secret_names.insert(name.clone()) {
         return Ok(name);
     }
     let (bytes, command) = match (declaration.get("file"), declaration.get("environment")) {
@@ -60,15 +61,18 @@ pub fn declared_secret(draft: &mut AppDraft<'_>, source: &Tree) -> ComposeResult
             let path = file.path()?;
             (
                 read_bytes(&path, file)?,
-                format!("bellows secret set {name} --file {}", print::text(&draft.project.shown(&path))),
+                format!("bellows secret set {name} --file={}", in_comment(&draft.project.shown(&path))),
             )
         }
         (None, Some(variable)) => (
             value_of(variable)?.into(),
-            format!("printenv {} | bellows secret set {name}", print::text(variable.text()?)),
+            format!("printenv {} | bellows secret set {name}", in_comment(variable.text()?)),
         ),
         _ => return declaration.refuse("needs one of `file`, `environment` and `external: true`"),
     };
+    if bytes.ends_with(b"\n") && saved_text::decode(&bytes).is_some() {
+        draft.findings.note(declaration, "the secret lacks the line break at the end of its file");
+    }
     let secret = match saved_text::decode(&bytes) {
         Some(text) => ProjectSecret { name: name.clone(), value: saved_text::secret_value(&text).into(), command },
         None => ProjectSecret { name: name.clone(), value: bytes, command: command + " --binary" },
@@ -78,6 +82,11 @@ pub fn declared_secret(draft: &mut AppDraft<'_>, source: &Tree) -> ComposeResult
     }
     draft.objects.secrets.push(secret);
     Ok(name)
+}
+
+/// Returns a word for a shell command in a comment, which a line break would end.
+fn in_comment(text: &str) -> String {
+    shell_word(&text.replace(print::is_terminal_control, "?"))
 }
 
 fn value_of(variable: &Tree) -> ComposeResult<&str> {

@@ -4,10 +4,12 @@ use super::draft::{AppDraft, ProjectObjects};
 use super::findings::ComposeFindings;
 use super::project::ProjectModel;
 use super::tree::{ComposeResult, Tree};
-use super::{build, elastic, extension, keys, lifecycle, mounts, network, process, resources, secrets};
+use super::{
+    build, differences, elastic, extension, keys, lifecycle, like_docker, mounts, network, process, resources, secrets,
+};
 
 /// `x-bellows` changes what the steps before it have made. The steps after it set defaults that depend on it.
-const STEPS: [fn(&mut AppDraft<'_>) -> ComposeResult; 20] = [
+const STEPS: [fn(&mut AppDraft<'_>) -> ComposeResult; 21] = [
     keys::check,
     add_name,
     build::add_image,
@@ -27,7 +29,8 @@ const STEPS: [fn(&mut AppDraft<'_>) -> ComposeResult; 20] = [
     resources::add_defaults,
     lifecycle::add_default_drain_deadline,
     network::add_own_names,
-    mounts::note_database_without_volume,
+    mounts::add_image_volumes,
+    like_docker::add_rules,
 ];
 
 pub fn translate_all(
@@ -36,6 +39,7 @@ pub fn translate_all(
     findings: &mut ComposeFindings,
 ) -> Vec<Tree> {
     keys::check_declarations(project.model, findings);
+    differences::note_all(project, findings);
     network::note_separate_networks(project, findings);
     let mut apps: Vec<Tree> =
         project.active.iter().map(|service| translate(AppDraft::new(project, service, objects, findings))).collect();

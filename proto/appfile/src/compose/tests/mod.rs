@@ -47,7 +47,7 @@ fn translate_text(text: &str) -> Result<ComposeProject, Vec<Problem>> {
         std::fs::create_dir_all(folder.join(path).parent().expect("in a folder")).expect("writable");
         std::fs::write(folder.join(path), content).expect("writable");
     }
-    translate_files(&folder, &files_in(&folder))
+    translate_files(&folder, &usual_files_in(&folder))
 }
 
 fn report(result: &Result<ComposeProject, Vec<Problem>>) -> String {
@@ -75,7 +75,7 @@ fn check(is_accepted: bool, cases: &[(&str, &[&str])]) {
 #[test]
 fn files_mean_the_same_as_what_docker_makes_of_them() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/compose/tests/sample");
-    let [ours, dockers] = [files_in(&folder), vec![folder.join("recorded.yaml")]].map(|files| {
+    let [ours, dockers] = [usual_files_in(&folder), vec![folder.join("recorded.yaml")]].map(|files| {
         let apps = translate_files(&folder, &files).expect("valid").apps;
         apps.iter().map(DeclaredApp::to_app_file).collect::<std::collections::BTreeSet<_>>()
     });
