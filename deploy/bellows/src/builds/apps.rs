@@ -1,13 +1,15 @@
 //! Provides the images of the apps that have `build`, before they are applied.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use bellows_appfile::{DeclaredApp, ImageBuild};
 use bellows_proto::operator::Image;
 use bellows_proto::types::AppSpec;
-use bellows_types::image_name::{NOT_BUILT, is_same_image};
+use bellows_types::image_name::{NOT_BUILT, short_name};
 use clap::Args;
 
+use super::dockerfile::DockerfileNeeds;
 use super::{BuilderFlag, NamedBuild, build_and_load, cluster_images};
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -44,64 +46,99 @@ pub async fn provide_images(
     if builds.is_empty() {
         return Ok(specs);
     }
-    let images = cluster_images(connection).await?;
+    let listed = cluster_images(connection).await?;
+    let mut images = BTreeMap::<&str, Vec<&Image>>::new();
+    listed.iter().for_each(|image| images.entry(short_name(&image.name)).or_default().push(image));
+    // Prefers what the controller prefers: a loaded image, then the same spelling.
+    let find = |name: &str| {
+        images.get(short_name(name))?.iter().min_by_key(|image| (!image.source.is_empty(), image.name != name))
+    };
+    let mut digests = BTreeMap::new();
     for named in &mut builds {
         for name in &named.names {
-            match find(&images, name) {
-                Some(image) if image.source.is_empty() => set_digest(&mut specs, name, &image.digest),
+            match find(name) {
                 // A pulled image follows the usual rules for tags.
-                Some(_) => {}
-                None => set_digest(&mut specs, name, NOT_BUILT),
+                Some(image) if !image.source.is_empty() => {}
+                found => drop(
+                    digests
+                        .insert(short_name(name).to_owned(), found.map_or(NOT_BUILT, |image| &image.digest).to_owned()),
+                ),
             }
         }
-        named.names.retain(|name| options.flags.build || named.build.always || find(&images, name).is_none());
-        named.build.pull |= options.pull;
+        named.names.retain(|name| options.flags.build || named.build.always || find(name).is_none());
     }
-    builds.retain(|named| !named.names.is_empty());
+    let builds = with_bases_first(builds, options.pull);
     if options.dry_run {
         for named in builds.iter().filter(|_| !globals.json()) {
-            output::message!("note: {} would be built from {}", named.names.join(", "), named.build.context);
+            output::message!("note: {} would be built from {}", named.title(), named.build.context);
         }
     } else if !builds.is_empty() {
         let uploads = build_and_load(&builds, options.flags.builder, connection, globals).await;
         for upload in uploads.map_err(|failure| failure.hint("no app was changed"))? {
             output::message!("{}", image_load::text(&upload));
-            let digest = upload.image.digest.to_string();
-            upload.image.names.iter().for_each(|name| set_digest(&mut specs, name, &digest));
+            digests.extend(
+                upload.image.names.iter().map(|name| (short_name(name).to_owned(), upload.image.digest.to_string())),
+            );
+        }
+    }
+    // Also for apps without `build` that name the image.
+    for spec in &mut specs {
+        if let Some(digest) = digests.get(short_name(&spec.image)) {
+            spec.image_digest.clone_from(digest);
         }
     }
     Ok(specs)
 }
 
-/// Prefers what the controller prefers: a loaded image, then the same spelling.
-fn find<'i>(images: &'i [Image], name: &str) -> Option<&'i Image> {
-    let matching = images.iter().filter(|image| is_same_image(&image.name, name));
-    matching.min_by_key(|image| (!image.source.is_empty(), image.name != name))
-}
-
-/// Includes apps without `build` that name the image.
-fn set_digest(specs: &mut [AppSpec], image: &str, digest: &str) {
-    for spec in specs.iter_mut().filter(|spec| is_same_image(&spec.image, image)) {
-        digest.clone_into(&mut spec.image_digest);
-    }
-}
-
-/// Merges equal builds. Keeps the order of the files, in which a base image can come before the images that use it.
+/// Merges equal builds, and keeps the order of the files.
 fn distinct_builds(apps: &[DeclaredApp]) -> Result<Vec<NamedBuild>, Failure> {
     let mut builds: Vec<NamedBuild> = Vec::new();
+    let mut by_inputs = BTreeMap::new();
+    let mut by_name = BTreeMap::new();
     for DeclaredApp { spec, build } in apps {
-        let Some(build) = build.clone().map(normalized) else { continue };
-        let same_name = builds.iter().find(|known| known.names.iter().any(|name| is_same_image(name, &spec.image)));
-        match same_name {
-            Some(known) if known.build == build => {}
+        let Some(mut build) = build.clone().map(normalized) else { continue };
+        let tags = std::mem::take(&mut build.tags);
+        let index = *by_inputs.entry(build.clone()).or_insert(builds.len());
+        if index == builds.len() {
+            builds.push(NamedBuild { build, names: Vec::new(), flags: Vec::new() });
+        }
+        let known = &mut builds[index];
+        known.build.tags.extend(tags.into_iter().filter(|tag| !known.build.tags.contains(tag)).collect::<Vec<_>>());
+        match by_name.insert(short_name(&spec.image), index) {
+            None => known.names.push(spec.image.clone()),
+            Some(earlier) if earlier == index => {}
             Some(_) => return Err(conflict(spec)),
-            None => match builds.iter_mut().find(|known| known.build == build) {
-                Some(known) => known.names.push(spec.image.clone()),
-                None => builds.push(NamedBuild { build, names: vec![spec.image.clone()], flags: Vec::new() }),
-            },
         }
     }
     Ok(builds)
+}
+
+/// Returns the builds that have names, each after the builds whose images it uses. The builder's storage may lack those.
+fn with_bases_first(builds: Vec<NamedBuild>, pull: bool) -> Vec<NamedBuild> {
+    let mut by_name = BTreeMap::new();
+    for (index, named) in builds.iter().enumerate() {
+        by_name.extend(named.names.iter().chain(&named.build.tags).map(|name| (short_name(name).to_owned(), index)));
+    }
+    let wanted = (0..builds.len()).rev().filter(|index| !builds[*index].names.is_empty());
+    let mut steps: Vec<(usize, Option<NamedBuild>)> = wanted.map(|index| (index, None)).collect();
+    let mut unvisited: Vec<Option<NamedBuild>> = builds.into_iter().map(Some).collect();
+    let mut ordered = Vec::new();
+    // A step with a build means that its bases are done.
+    while let Some((index, ready)) = steps.pop() {
+        ordered.extend(ready);
+        let Some(mut named) = unvisited[index].take() else { continue };
+        let images = DockerfileNeeds::of(&named.build).images;
+        let bases: Vec<usize> = images
+            .iter()
+            .filter_map(|image| by_name.get(short_name(image)).copied())
+            .filter(|base| *base != index)
+            .collect();
+        // No registry has such a base.
+        named.build.pull |= pull && bases.is_empty();
+        steps.push((index, Some(named)));
+        steps.extend(bases.into_iter().map(|base| (base, None)));
+    }
+    ordered
 }
 
 /// Gives one folder one spelling. A missing folder is reported only if the build runs.
@@ -139,6 +176,18 @@ mod tests {
             "{name: e, image: db}",
         ];
         assert_eq!(names(&documents).expect("no conflict"), ["_built/t/a web", "_built/t/b"]);
+    }
+
+    #[test]
+    fn a_base_is_built_first_also_if_the_cluster_has_it() {
+        let text = "{name: a, build: {dockerfile_inline: FROM base}}\n---\n{name: b, build: {dockerfile_inline: FROM x, tags: [base]}}\n---\n\
+                    {name: c, build: {dockerfile_inline: FROM y}}";
+        let mut builds =
+            distinct_builds(&bellows_appfile::parse_declared("-", text, "t").expect("it parses")).expect("no conflict");
+        builds[1..].iter_mut().for_each(|named| named.names.clear());
+        let order: Vec<_> =
+            with_bases_first(builds, true).iter().map(|named| (named.title(), named.build.pull)).collect();
+        assert_eq!(order, [("base".to_owned(), true), ("_built/t/a".to_owned(), false)]);
     }
 
     #[test]

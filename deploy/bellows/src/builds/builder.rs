@@ -11,6 +11,7 @@ use clap::{Args, ValueEnum};
 use nix::sys::resource::{Resource, getrlimit};
 use nix::unistd::{AccessFlags, access, geteuid};
 
+use super::dockerfile::BuildkitFeature;
 use super::inputs::{self, BuildFiles, flag};
 use super::registries::RegistriesConfig;
 use super::{NamedBuild, file_error};
@@ -22,9 +23,11 @@ const MAX_OPEN_FILES: u64 = 1 << 20;
 /// Builders lower their own limit to `kernel.pid_max`. This is its lowest default.
 const MAX_PROCESSES: u64 = 32_768;
 
+const BUILDKIT_VARIABLE: &str = "DOCKER_BUILDKIT";
+
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct BuilderFlag {
-    /// Program that builds images [default: the first that is installed]
+    /// Program that builds images [default: the first that is installed, or Docker for a Dockerfile that needs BuildKit]
     #[arg(long, env = "BELLOWS_BUILDER", value_name = "PROGRAM")]
     builder: Option<BuilderKind>,
 }
@@ -51,10 +54,42 @@ impl BuilderKind {
         let mut paths = env::split_paths(&folders).map(|folder| folder.join(self.program()));
         paths.any(|path| path.is_file() && access(&path, AccessFlags::X_OK).is_ok())
     }
+
+    /// Returns the first two numbers, or `None` if it does not tell them.
+    fn version(self) -> Option<(u32, u32)> {
+        let output = Command::new(self.program()).arg("--version").output().ok()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let mut numbers = text.split_once("version ")?.1.split('.').map(str::parse);
+        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    }
+
+    /// Those of Ubuntu 22.04 lack some flags.
+    fn is_old(self) -> bool {
+        let first_current = match self {
+            Self::Buildah => (1, 25),
+            Self::Podman => (4, 0),
+            Self::Docker => return false,
+        };
+        self.version().is_some_and(|version| version < first_current)
+    }
+}
+
+/// Before version 23, Docker has BuildKit built in. Since then it needs a plugin, which Ubuntu packages separately.
+fn docker_has_buildkit() -> bool {
+    let has_plugin =
+        || Command::new("docker").args(["buildx", "version"]).output().is_ok_and(|output| output.status.success());
+    env::var_os(BUILDKIT_VARIABLE).is_none_or(|value| value != "0")
+        && (BuilderKind::Docker.version().is_some_and(|version| version < (23, 0)) || has_plugin())
+}
+
+fn docker_is_usable() -> bool {
+    Command::new("docker").arg("version").output().is_ok_and(|output| output.status.success())
 }
 
 pub struct Builder {
     kind: BuilderKind,
+    is_old: bool,
+    has_buildkit: bool,
     /// `None` for Docker.
     registries: Option<RegistriesConfig>,
     /// This executable as the OCI runtime for `RUN`. `None` leaves the choice to the builder.
@@ -63,21 +98,43 @@ pub struct Builder {
 
 impl Builder {
     /// Chooses the program, and writes its settings into `folder`.
-    pub fn find(choice: BuilderFlag, folder: &Path) -> Result<Self, Failure> {
+    pub fn find(choice: BuilderFlag, needed: Option<&BuildkitFeature>, folder: &Path) -> Result<Self, Failure> {
         let candidates = choice.builder.as_ref().map_or(BuilderKind::value_variants(), std::slice::from_ref);
         let kind = *candidates.iter().find(|kind| kind.is_installed()).ok_or_else(|| not_installed(choice.builder))?;
-        if kind == BuilderKind::Docker {
-            return Ok(Self { kind, registries: None, runtime: None });
+        let is_old = kind.is_old();
+        let wants_buildkit = choice.builder.is_none() && needed.is_some_and(|feature| is_old || !feature.is_common);
+        if kind == BuilderKind::Docker || (wants_buildkit && docker_is_usable() && docker_has_buildkit()) {
+            let has_buildkit = docker_has_buildkit();
+            return Ok(Self {
+                kind: BuilderKind::Docker,
+                is_old: false,
+                has_buildkit,
+                registries: None,
+                runtime: None,
+            });
         }
         let runtime = can_use_own_runtime().then(|| folder.join(oci::NAME));
         if let Some(link) = &runtime {
             env::current_exe().and_then(|own| symlink(own, link)).map_err(file_error("create", link))?;
         }
-        Ok(Self { kind, registries: Some(RegistriesConfig::write(folder)?), runtime })
+        Ok(Self { kind, is_old, has_buildkit: false, registries: Some(RegistriesConfig::write(folder)?), runtime })
     }
 
     pub fn name(&self) -> &'static str {
         self.kind.program()
+    }
+
+    /// Adds a hint to a failed build, if the builder may lack a feature that it uses.
+    pub fn with_hint(&self, failure: Failure, used: Option<BuildkitFeature>) -> Failure {
+        let is_limited = self.is_old || self.kind == BuilderKind::Docker;
+        match used.filter(|feature| !self.has_buildkit && (is_limited || !feature.is_common)) {
+            Some(BuildkitFeature { name, .. }) => failure.hint(format!(
+                "the build uses {name}, which this {} may lack. Docker has it with BuildKit: \
+                 run `apt install docker.io docker-buildx`, and pass --builder docker",
+                self.name()
+            )),
+            None => failure,
+        }
     }
 
     /// Checks the inputs. A Dockerfile that has to be written goes to `dockerfile`. The command writes the image's id to `id_file`.
@@ -88,19 +145,26 @@ impl Builder {
         if self.kind == BuilderKind::Docker {
             // Attestations contain the time of the build, so each build would have another digest.
             command.env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1");
+            command.envs(self.has_buildkit.then_some((BUILDKIT_VARIABLE, "1")));
             command.args(named.build.pull.then_some("--pull"));
             command.args(files.dockerfile.as_ref().map(|path| flag("file", path)));
         } else {
             // The OCI format has neither HEALTHCHECK nor SHELL.
             command.args(["--format=docker", "--layers", "--force-rm"]);
-            command.arg(if named.build.pull { "--pull=always" } else { "--pull=missing" });
+            command.arg(match (self.is_old, named.build.pull) {
+                (false, true) => "--pull=always",
+                (false, false) => "--pull=missing",
+                (true, true) => "--pull=true",
+                // In later versions this means never.
+                (true, false) => "--pull=false",
+            });
             command.args(files.plain_dockerfile(dockerfile)?.map(|path| flag("file", path)));
             command.args(files.ignore_file().map(|path| flag("ignorefile", path)));
             self.add_settings(&mut command)?;
         }
         command.arg(flag("iidfile", id_file));
         // With a name in the builder's own storage, later builds can use the image in `FROM`.
-        command.args(named.names.iter().map(|name| flag("tag", local_name(name))));
+        command.args(named.names.iter().chain(&named.build.tags).map(|name| flag("tag", local_name(name))));
         command.args(inputs::common_flags(&named.build)?).args(&named.flags).arg("--").arg(files.context);
         Ok(command)
     }
@@ -113,7 +177,9 @@ impl Builder {
             }
         }
         if let Some(runtime) = &self.runtime {
-            command.arg(flag("runtime", runtime)).arg("--cgroup-manager=cgroupfs");
+            command.arg(flag("runtime", runtime));
+            // An old buildah has no other.
+            command.args((!self.is_old || self.kind == BuilderKind::Podman).then_some("--cgroup-manager=cgroupfs"));
             command.arg(ulimit("nofile", Resource::RLIMIT_NOFILE, MAX_OPEN_FILES)?);
             command.arg(ulimit("nproc", Resource::RLIMIT_NPROC, MAX_PROCESSES)?);
         }
@@ -130,14 +196,8 @@ impl Builder {
         if self.exports_layout() {
             let mut destination = OsString::from("oci:");
             destination.push(path);
-            command.args([
-                "push",
-                "--quiet",
-                "--format=v2s2",
-                "--compression-format=gzip",
-                "--remove-signatures",
-                "--",
-            ]);
+            command.args(["push", "--quiet", "--format=v2s2", "--remove-signatures"]);
+            command.args((!self.is_old).then_some("--compression-format=gzip")).arg("--");
             command.arg(id.trim_start_matches("sha256:")).arg(destination);
         } else {
             command.arg("save").arg(flag("output", path)).args(["--", id]);

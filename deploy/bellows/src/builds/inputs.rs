@@ -10,7 +10,7 @@ use bellows_appfile::{BuildNetwork, BuildSecret, ImageBuild};
 use super::file_error;
 use crate::failure::Failure;
 
-const DEFAULT_DOCKERFILES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
+pub const DEFAULT_DOCKERFILES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
 
 pub fn flag(name: &str, value: impl AsRef<OsStr>) -> OsString {
     let mut word = OsString::from(format!("--{name}="));

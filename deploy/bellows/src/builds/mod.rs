@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `apps` | which builds `bellows apply` needs |
 //! | `inputs` | the files and arguments of one build |
+//! | `dockerfile` | the other images and the features that a Dockerfile needs |
 //! | `builder` | the command lines of the three programs |
 //! | `registries` | makes buildah and podman find base images as Docker does |
 //! | `exported_layers` | leaves unchanged layers out of an export |
@@ -11,6 +12,7 @@
 
 pub mod apps;
 mod builder;
+mod dockerfile;
 mod exported_layers;
 mod inputs;
 mod process;
@@ -32,6 +34,7 @@ use crate::output;
 use crate::verbs::image_load::{self, Upload};
 use builder::Builder;
 pub use builder::BuilderFlag;
+use dockerfile::DockerfileNeeds;
 use exported_layers::ExportedLayers;
 use process::BuilderRunner;
 
@@ -39,9 +42,16 @@ use process::BuilderRunner;
 #[derive(Debug)]
 pub struct NamedBuild {
     pub build: ImageBuild,
+    /// Empty if only another build needs the image.
     pub names: Vec<String>,
     /// Further flags that all three builders accept, each as one word.
     pub flags: Vec<String>,
+}
+
+impl NamedBuild {
+    fn title(&self) -> String {
+        if self.names.is_empty() { &self.build.tags } else { &self.names }.join(", ")
+    }
 }
 
 pub async fn cluster_images(connection: &mut Connection) -> Result<Vec<Image>, Failure> {
@@ -49,7 +59,7 @@ pub async fn cluster_images(connection: &mut Connection) -> Result<Vec<Image>, F
     Ok(connection.call(async |client| client.list_images(request.clone()).await).await?.images)
 }
 
-/// Returns one upload for each build.
+/// Returns one upload for each build with names.
 ///
 /// All inputs are checked first, because builds take long. Images are sent last, so that a failed build changes no name in the cluster.
 pub async fn build_and_load(
@@ -60,9 +70,9 @@ pub async fn build_and_load(
 ) -> Result<Vec<Upload>, Failure> {
     let mut runner = BuilderRunner::new()?;
     let folder = temporary_folder()?;
-    let builder = Builder::find(choice, folder.path())?;
-    let failed =
-        |build: &NamedBuild, failure: Failure| failure.context(&format!("cannot build {}", build.names.join(", ")));
+    let features: Vec<_> = builds.iter().map(|named| DockerfileNeeds::of(&named.build).feature).collect();
+    let builder = Builder::find(choice, features.iter().flatten().min(), folder.path())?;
+    let failed = |build: &NamedBuild, failure: Failure| failure.context(&format!("cannot build {}", build.title()));
     let mut commands = Vec::new();
     for (index, build) in builds.iter().enumerate() {
         let id_file = folder.path().join(format!("{index}.id"));
@@ -71,15 +81,15 @@ pub async fn build_and_load(
         commands.push((command, id_file));
     }
     let mut ids = Vec::new();
-    for (build, (command, id_file)) in builds.iter().zip(commands) {
-        output::message!("building {} with {}", build.names.join(", "), builder.name());
-        runner.run(command).await.map_err(|failure| failed(build, failure))?;
+    for ((build, (command, id_file)), feature) in builds.iter().zip(commands).zip(features) {
+        output::message!("building {} with {}", build.title(), builder.name());
+        runner.run(command).await.map_err(|failure| builder.with_hint(failed(build, failure), feature))?;
         ids.push(fs::read_to_string(&id_file).map_err(file_error("read the image's id from", &id_file))?);
     }
     let mut loader = BuiltImageLoader { builder, runner, connection: connection.clone(), globals };
     loader.connection.set_response_timeout(UPLOAD_TIMEOUT);
     let mut uploads = Vec::new();
-    for (build, id) in builds.iter().zip(ids) {
+    for (build, id) in builds.iter().zip(ids).filter(|(build, _)| !build.names.is_empty()) {
         let upload = loader.load(id.trim(), &build.names).await;
         uploads.push(upload.map_err(|failure| failure.context(&format!("cannot load {}", build.names.join(", "))))?);
     }
