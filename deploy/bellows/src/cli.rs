@@ -23,7 +23,10 @@ const ABOUT: &str = "Bellows runs as many replicas of your apps as the load need
 const GROUPS: &[help::CommandGroup] = &[
     (
         "Deploy apps",
-        &["apply", "diff", "wait", "get", "history", "promote", "rollback", "restart", "rm", "import", "schema"],
+        &[
+            "apply", "diff", "wait", "get", "history", "promote", "rollback", "restart", "rm", "project", "import",
+            "schema",
+        ],
     ),
     ("Scale apps and run jobs", &["scale", "metric", "run", "job"]),
     ("See what is running", &["status", "apps", "replicas", "nodes", "top", "stats", "dashboard"]),
@@ -129,10 +132,13 @@ enum Command {
     Settings(verbs::settings::SettingsCommand),
     Backup(verbs::recovery::BackupArgs),
     Restore(verbs::recovery::RestoreArgs),
+    /// Stop, start, remove and read the logs of all apps of a project
+    #[command(subcommand)]
+    Project(verbs::project::ProjectCommand),
     /// Store passwords and keys for apps
     #[command(subcommand)]
     Secret(verbs::secret::SecretCommand),
-    /// List, save, move and remove the data of apps
+    /// List, fill, save, move and remove the data of apps
     #[command(subcommand)]
     Volume(verbs::volume::VolumeCommand),
     /// List, wait for and cancel moves, restores and other work of several steps
@@ -331,6 +337,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Backup(arguments) => client(verbs::recovery::backup(arguments, globals)),
         Command::Restore(arguments) => verbs::recovery::restore(arguments, globals),
         Command::Secret(command) => client(verbs::secret::run(command, globals)),
+        Command::Project(command) => client(verbs::project::run(command, globals)),
         Command::Volume(command) => client(verbs::volume::run(command, globals)),
         Command::Operation(command) => client(verbs::operation::run(command, globals)),
         Command::Metric(command) => client(verbs::metric::run(command, globals)),

@@ -88,7 +88,7 @@ pub async fn until_settled(
 }
 
 /// Streams that are open at once. Controllers allow 200 on a connection.
-const MAX_STREAMS: usize = 128;
+pub const MAX_STREAMS: usize = 128;
 /// Apps that a timeout names.
 const MAX_NAMED: usize = 5;
 

@@ -34,6 +34,11 @@ struct OpenLine {
 
 impl LogWriter {
     pub fn add(&mut self, line: &LogLine, prefix: LinePrefix) {
+        self.add_as(None, line, prefix);
+    }
+
+    /// A label takes the place of the replica's id.
+    pub fn add_as(&mut self, label: Option<&str>, line: &LogLine, prefix: LinePrefix) {
         let source = (line.replica, line.attempt, line.stream.clone());
         if self.open.as_ref().is_none_or(|open| open.source != source) {
             self.end_line();
@@ -42,7 +47,8 @@ impl LogWriter {
                 self.text.extend(format!("{time:.3} ").bytes());
             }
             if prefix.replica {
-                self.text.extend(format!("{} | ", line.replica.as_ref().map_or("-".to_owned(), replica_id)).bytes());
+                let id = || line.replica.as_ref().map_or("-".to_owned(), replica_id);
+                self.text.extend(format!("{} | ", label.map_or_else(id, str::to_owned)).bytes());
             }
         }
         self.text.extend(&line.text);

@@ -8,7 +8,7 @@ use bellows_appfile::DeclaredApp;
 use bellows_proto::operator::{AppChanged, AppToApply, ApplyAppsRequest, ApplyRequest, ListNodesRequest};
 use bellows_proto::operator::{ApplyAppsResponse, ListPoolsRequest, Node, PrunedApp};
 use bellows_proto::types::{AppSpec, app_spec};
-use bellows_types::capability::{PROJECTS, REGISTRIES};
+use bellows_types::capability::{LIKE_DOCKER, PROJECTS, REGISTRIES};
 use clap::Args;
 use tonic::{Code, Response};
 
@@ -185,6 +185,7 @@ async fn apply(
     globals: &Globals,
 ) -> Result<Vec<views::ChangeView>, Failure> {
     let started = Instant::now();
+    let specs = &apply_project::for_this_controller(connection, specs, extras, globals).await?;
     let apps = specs.iter().map(|spec| AppToApply { spec: Some(spec.clone()), expected_generation: arguments.expect });
     let required: BTreeSet<_> =
         specs.iter().flat_map(required_capabilities).chain(arguments.prune.then_some(PROJECTS)).collect();
@@ -253,7 +254,9 @@ fn wait_target<'a>(spec: &'a AppSpec, response: &AppChanged) -> WaitTarget<'a> {
 
 /// A spec that cannot be converted needs none: the controller rejects it with the reason.
 fn required_capabilities(spec: &AppSpec) -> impl Iterator<Item = &'static str> + use<> {
-    bellows_types::AppSpec::try_from(spec.clone()).into_iter().flat_map(|spec| spec.required_capabilities())
+    let of_stored =
+        bellows_types::AppSpec::try_from(spec.clone()).into_iter().flat_map(|spec| spec.required_capabilities());
+    of_stored.chain(spec.image_volumes.is_some().then_some(LIKE_DOCKER))
 }
 
 async fn send(connection: &mut Connection, request: &ApplyAppsRequest) -> Result<ApplyAppsResponse, Failure> {

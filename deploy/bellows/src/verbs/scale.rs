@@ -80,6 +80,7 @@ pub async fn run(arguments: ScaleArgs, globals: &Globals) -> Result<(), Failure>
         replicas: arguments.replicas.unwrap_or(0),
         for_ms: arguments.for_ms.unwrap_or(0),
         resume: arguments.resume,
+        stopped: None,
         idempotency_key: connection::idempotency_key(),
         expected_generation: arguments.expect,
     };

@@ -6,13 +6,15 @@ use std::time::Duration;
 use bellows_proto::operator::{
     ObjectRequest, Orphan, RestoreVolumeRequest, TenantRequest, Volume, VolumeList, VolumeTarget,
 };
-use bellows_types::VolumeId;
-use bellows_types::capability::OPERATIONS;
+use bellows_types::app::bounds::VOLUME_BYTES;
+use bellows_types::capability::{LIKE_DOCKER, OPERATIONS};
+use bellows_types::{Bytes, VolumeId};
 use clap::Subcommand;
 use serde_json::{Value, json};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::volume_fill::VolumeContents;
 use super::{operation, orphan};
 use crate::capabilities::LeaderCapabilities;
 use crate::connection::{Connection, idempotency_key};
@@ -37,6 +39,29 @@ pub enum VolumeCommand {
     Rm {
         /// The volume
         name: String,
+    },
+    /// Create a volume from a folder, with owners and modes; it works before its app is applied
+    #[command(after_help = "Examples:
+  bellows volume fill shop-data ./data
+  sudo bellows volume fill shop-db /var/lib/docker/volumes/shop_db/_data --size 20Gi
+  bellows volume fill shop-uploads shop-web:/srv/uploads
+
+JSON: as `bellows volume ls`, with notice for a warning")]
+    Fill {
+        /// The volume
+        name: String,
+        /// A local folder, or APP:/PATH for one in a running replica
+        #[arg(value_name = "FOLDER")]
+        source: String,
+        /// Size of the volume [default: 4Gi, or what the files need]
+        #[arg(long, value_parser = volume_bytes)]
+        size: Option<u64>,
+        /// Replace the data of an existing volume; its apps are stopped meanwhile
+        #[arg(long)]
+        replace: bool,
+        /// Node for a new volume [default: the least loaded]
+        #[arg(long)]
+        node: Option<String>,
     },
     /// Save a volume as it is at one moment; its app's writes wait while the node copies it
     #[command(after_help = "Example:\n  bellows volume backup data data.ext4.zst\n\nJSON: {file, size_bytes}")]
@@ -74,6 +99,11 @@ pub enum VolumeCommand {
     },
 }
 
+fn volume_bytes(text: &str) -> Result<u64, String> {
+    let bytes = units::bytes(text)?;
+    VOLUME_BYTES.contains(bytes).then_some(bytes).ok_or_else(|| "expected 16Mi to 15Ti, for example 20Gi".to_owned())
+}
+
 pub async fn run(command: VolumeCommand, globals: &Globals) -> Result<(), Failure> {
     let connection = &mut Connection::open(globals)?;
     let object = |name: &str| ObjectRequest { tenant: globals.tenant.clone(), name: name.to_owned() };
@@ -99,6 +129,16 @@ pub async fn run(command: VolumeCommand, globals: &Globals) -> Result<(), Failur
             }
         }
         VolumeCommand::Restore { name, file, node } => restore(connection, target(name, node), &file).await?,
+        VolumeCommand::Fill { name, source, size, replace, node } => {
+            LeaderCapabilities::fetch(connection).await?.require(LIKE_DOCKER, "filling a volume")?;
+            let exists = list(connection, &globals.tenant).await?.volumes.iter().any(|volume| volume.name == name);
+            if exists && !replace {
+                return Err(Failure::failed(format!("volume {name} exists; nothing was changed"))
+                    .hint("--replace replaces its data, and `bellows cp` adds files to it"));
+            }
+            let contents = VolumeContents::open(&source, globals).await?;
+            fill(connection, target(name, node), contents.size(size, exists), contents).await?
+        }
         VolumeCommand::Backup { name, file } => {
             let data = connection.call(async |client| client.backup_volume(object(&name)).await).await?;
             return download::save(data, &file, globals).await;
@@ -195,8 +235,33 @@ async fn move_volume(
 
 async fn restore(connection: &mut Connection, target: VolumeTarget, path: &Path) -> Result<VolumeList, Failure> {
     let unreadable = |error| Failure::not_found(format!("cannot read {}: {error}", path.display()));
-    let (mut file, mut target, (sender, parts)) =
-        (tokio::fs::File::open(path).await.map_err(unreadable)?, Some(target), tokio::sync::mpsc::channel(2));
+    upload(connection, target, tokio::fs::File::open(path).await.map_err(unreadable)?, unreadable).await
+}
+
+async fn fill(
+    connection: &mut Connection,
+    target: VolumeTarget,
+    size: Bytes,
+    contents: VolumeContents,
+) -> Result<VolumeList, Failure> {
+    let (writer, reader) = tokio::net::unix::pipe::pipe()?;
+    let writer = std::fs::File::from(writer.into_blocking_fd()?);
+    let mut writing = tokio::task::spawn_blocking(move || contents.write(size, writer));
+    tokio::select! {
+        biased;
+        Ok(Err(failure)) = &mut writing => Err(failure),
+        uploaded = upload(connection, target, reader, Failure::from) => uploaded,
+    }
+}
+
+async fn upload(
+    connection: &mut Connection,
+    target: VolumeTarget,
+    mut file: impl AsyncRead + Unpin,
+    unreadable: impl Fn(std::io::Error) -> Failure + Copy,
+) -> Result<VolumeList, Failure> {
+    let mut target = Some(target);
+    let (sender, parts) = tokio::sync::mpsc::channel(2);
     let read = async move {
         loop {
             let mut data = Vec::with_capacity(CHUNK_BYTES);

@@ -30,10 +30,10 @@ pub fn check_source(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Packs a file or folder into an archive with one top-level entry of the same name.
-pub fn pack(path: &Path, to: ChunkWriter) -> Result<(), Failure> {
-    let name = match path.file_name() {
-        Some(name) => PathBuf::from(name),
+/// Packs a file or folder into an archive with one top-level entry. That keeps its name unless it gets another.
+pub fn pack(path: &Path, name: Option<PathBuf>, to: ChunkWriter) -> Result<(), Failure> {
+    let name = match name.or_else(|| path.file_name().map(PathBuf::from)) {
+        Some(name) => name,
         // `.` and `..` have no name of their own.
         None => {
             fs::canonicalize(path).ok().and_then(|path| Some(path.file_name()?.into())).unwrap_or_else(|| "root".into())
@@ -71,6 +71,11 @@ impl Destination {
             );
         }
         Ok(Self { folder, name: path.file_name().map(PathBuf::from) })
+    }
+
+    /// Merges a received folder into an existing one, instead of putting it there.
+    pub fn for_contents(self) -> Self {
+        Self { name: self.name.or_else(|| Some(".".into())), ..self }
     }
 
     /// Changes the destination only if the archive is complete.

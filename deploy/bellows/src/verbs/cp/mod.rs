@@ -25,6 +25,7 @@ const AFTER: &str = "\
 Examples:
   bellows cp config.yaml web:/etc/app/            into a folder of the app's first ready replica
   bellows cp ./site 1-2-57:/srv/site              a folder, under this name; into /srv/site/ if that exists
+  bellows cp ./site/. web:/srv/site               the contents of a folder
   bellows cp 1-2-57:/var/log/app.log .            out of a replica
   bellows cp 1-2-57:/srv/site ./backup
 
@@ -52,14 +53,14 @@ pub struct CpArgs {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum CopyPath {
+pub(super) enum CopyPath {
     Local(PathBuf),
     InReplica { subject: String, path: String },
 }
 
 impl CopyPath {
     /// Parses `SUBJECT:PATH`, where the subject is a replica id or an app name. Everything else is a local path.
-    fn parse(text: &str) -> Self {
+    pub(super) fn parse(text: &str) -> Self {
         let is_subject =
             |subject: &str| subject.parse::<ReplicaId>().is_ok() || bellows_types::app::bounds::is_name(subject);
         match text.split_once(':') {
@@ -73,20 +74,29 @@ impl CopyPath {
 }
 
 pub async fn run(arguments: CpArgs, globals: &Globals) -> Result<(), Failure> {
+    // As with cp, `FOLDER/.` means what is in the folder.
+    let is_contents = arguments.from == "." || arguments.from.trim_end_matches('/').ends_with("/.");
     match (CopyPath::parse(&arguments.from), CopyPath::parse(&arguments.to)) {
         (CopyPath::Local(from), CopyPath::InReplica { subject, path }) => {
             archive::check_source(&from)?;
-            let folder = path.ends_with('/');
-            let copy = Copy { path: without_trailing_slash(&path), into: true, folder };
+            let (folder, path) = (path.ends_with('/'), without_trailing_slash(&path));
+            // A folder with the destination's name is merged into the destination.
+            let (copy, name) = match path.rsplit_once('/').filter(|_| is_contents) {
+                Some((_, "" | "." | "..")) => {
+                    return Err(Failure::usage(format!("cannot copy contents to {path}; name a folder below /")));
+                }
+                Some((parent, name)) => {
+                    (Copy { path: without_trailing_slash(parent), into: true, folder: true }, Some(name.into()))
+                }
+                None => (Copy { path, into: true, folder }, None),
+            };
             let (sender, responses) = start(&subject, copy, globals).await?;
-            upload(from, sender, responses).await
+            upload(from, name, sender, responses).await
         }
         (CopyPath::InReplica { subject, path }, CopyPath::Local(to)) => {
             let destination = archive::Destination::new(&to)?;
-            let copy = Copy { path: without_trailing_slash(&path), into: false, folder: false };
-            // Dropping the sender would end the request.
-            let (_sender, responses) = start(&subject, copy, globals).await?;
-            download(destination, responses).await
+            let destination = if is_contents { destination.for_contents() } else { destination };
+            read_archive(&subject, &path, globals, move |archive| destination.unpack(archive)).await
         }
         (CopyPath::Local(_), CopyPath::Local(_)) => {
             Err(Failure::usage("both paths are local; write one of them as REPLICA:/PATH or APP:/PATH"))
@@ -95,6 +105,19 @@ pub async fn run(arguments: CpArgs, globals: &Globals) -> Result<(), Failure> {
             Err(Failure::usage("both paths are in replicas; copy to a local path first"))
         }
     }
+}
+
+/// Passes a file or folder of a replica to `read` as a tar archive.
+pub(super) async fn read_archive<T: Send + 'static>(
+    subject: &str,
+    path: &str,
+    globals: &Globals,
+    read: impl FnOnce(ChunkReader) -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let copy = Copy { path: without_trailing_slash(path), into: false, folder: false };
+    // Dropping the sender would end the request.
+    let (_sender, responses) = start(subject, copy, globals).await?;
+    download(read, responses).await
 }
 
 fn without_trailing_slash(path: &str) -> String {
@@ -120,9 +143,14 @@ async fn start(
     Ok((sender, responses))
 }
 
-async fn upload(from: PathBuf, sender: RequestSender, mut responses: Streaming<CopyResponse>) -> Result<(), Failure> {
+async fn upload(
+    from: PathBuf,
+    name: Option<PathBuf>,
+    sender: RequestSender,
+    mut responses: Streaming<CopyResponse>,
+) -> Result<(), Failure> {
     let writer = ChunkWriter { sender, chunk: Vec::new() };
-    let mut packing = tokio::task::spawn_blocking(move || archive::pack(&from, writer));
+    let mut packing = tokio::task::spawn_blocking(move || archive::pack(&from, name, writer));
     let completed = async {
         while let Some(_empty) = responses.message().await.map_err(|status| connection::failure(&status))? {}
         Ok::<_, Failure>(())
@@ -141,10 +169,13 @@ async fn upload(from: PathBuf, sender: RequestSender, mut responses: Streaming<C
     }
 }
 
-async fn download(destination: archive::Destination, mut responses: Streaming<CopyResponse>) -> Result<(), Failure> {
+async fn download<T: Send + 'static>(
+    read: impl FnOnce(ChunkReader) -> Result<T, Failure> + Send + 'static,
+    mut responses: Streaming<CopyResponse>,
+) -> Result<T, Failure> {
     let (chunks, receiver) = mpsc::channel(MAX_QUEUED);
     let reader = ChunkReader { chunks: receiver, chunk: Vec::new(), position: 0 };
-    let unpacking = tokio::task::spawn_blocking(move || destination.unpack(reader));
+    let unpacking = tokio::task::spawn_blocking(move || read(reader));
     let receiving = async {
         while let Some(CopyResponse { data }) =
             responses.message().await.map_err(|status| connection::failure(&status))?
@@ -205,7 +236,7 @@ impl Write for ChunkWriter {
 }
 
 /// Joins messages into one stream.
-struct ChunkReader {
+pub(super) struct ChunkReader {
     chunks: mpsc::Receiver<io::Result<Vec<u8>>>,
     chunk: Vec<u8>,
     position: usize,

@@ -16,9 +16,12 @@ use crate::connection::Connection;
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
 use crate::output::{self, views};
+use crate::waiting::MAX_STREAMS;
 
 pub(super) struct OpenLog {
     stream: AppLogStream,
+    /// The app's name with the width of the longest, if lines begin with it.
+    label: Option<String>,
     /// The lines of this replica get no prefix, because it is the only one that was expected.
     only_replica: Option<types::ReplicaId>,
     lines: VecDeque<LogLine>,
@@ -30,14 +33,23 @@ pub(super) async fn open_logs(
     globals: &Globals,
 ) -> Result<Vec<OpenLog>, Failure> {
     let mut logs = Vec::new();
-    for subject in &arguments.subjects {
+    let width = arguments.subjects.iter().map(String::len).max().unwrap_or_default();
+    for (index, subject) in arguments.subjects.iter().enumerate() {
+        if index % MAX_STREAMS == MAX_STREAMS - 1 {
+            *connection = Connection::open(globals)?;
+        }
         let (request, only_replica) = match subject.parse() {
             Ok(id) => of_replica(connection, id, arguments, globals).await?,
             Err(_) => of_app(connection, subject, arguments, globals).await?,
         };
         let only_replica = only_replica.filter(|_| arguments.subjects.len() == 1);
         let stream = AppLogStream::open(connection.clone(), request).await?;
-        logs.push(OpenLog { stream, only_replica, lines: VecDeque::new() });
+        logs.push(OpenLog {
+            stream,
+            label: arguments.names_apps.then(|| format!("{subject:width$}")),
+            only_replica,
+            lines: VecDeque::new(),
+        });
     }
     Ok(logs)
 }
@@ -192,7 +204,7 @@ impl LinePrinter<'_> {
         }
         let is_only_replica = log.only_replica.is_some() && line.replica == log.only_replica;
         let replica = !self.arguments.no_prefix && !is_only_replica;
-        self.writer.add(line, views::LinePrefix { time: self.arguments.timestamps, replica });
+        self.writer.add_as(log.label.as_deref(), line, views::LinePrefix { time: self.arguments.timestamps, replica });
         Ok(())
     }
 

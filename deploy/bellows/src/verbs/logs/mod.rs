@@ -28,7 +28,7 @@ writes faster than they are read.
 A pipe or a file gets exactly what the app wrote, also with --output json. A terminal gets control characters as text.";
 
 /// Show the logs of an app or of a replica
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 #[command(after_help = AFTER)]
 pub struct LogsArgs {
     /// Replica id or app name
@@ -74,6 +74,45 @@ pub struct LogsArgs {
     /// Show the attempt before the current one
     #[arg(short, long, conflicts_with_all = ["follow", "all", "grep", "replica", "access", "timestamps"])]
     previous: bool,
+
+    /// Lines begin with the app's name instead of the replica's id.
+    #[arg(skip)]
+    names_apps: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct ProjectLogFlags {
+    /// Continue with new lines
+    #[arg(short, long)]
+    follow: bool,
+    /// Start with the last lines of each app
+    #[arg(long, value_name = "LINES")]
+    tail: Option<u32>,
+    /// Only lines that are newer than this
+    #[arg(long, value_name = "DURATION", value_parser = units::duration_ms)]
+    since: Option<u64>,
+    /// Only lines that match this regular expression
+    #[arg(long, value_name = "PATTERN", value_parser = pattern, allow_hyphen_values = true)]
+    grep: Option<String>,
+    /// Begin each line with its time in UTC
+    #[arg(short, long)]
+    timestamps: bool,
+    /// Do not begin lines with the app's name
+    #[arg(long)]
+    no_prefix: bool,
+}
+
+/// Prints all that is kept of these apps.
+pub async fn of_apps(
+    mut connection: Connection,
+    apps: Vec<String>,
+    flags: ProjectLogFlags,
+    globals: &Globals,
+) -> Result<(), Failure> {
+    let ProjectLogFlags { follow, tail, since, grep, timestamps, no_prefix } = flags;
+    let selection = LogsArgs { subjects: apps, all: true, names_apps: true, ..LogsArgs::default() };
+    let arguments = LogsArgs { follow, tail, since, grep, timestamps, no_prefix, ..selection };
+    apps::print_logs(apps::open_logs(&mut connection, &arguments, globals).await?, &arguments).await
 }
 
 fn pattern(text: &str) -> Result<String, String> {

@@ -1,0 +1,248 @@
+//! `bellows project`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use bellows_appfile::compose::stored_project_name;
+use bellows_proto::operator::{
+    AppChanged, ListAppsRequest, ObjectRequest, RemoveAppRequest, ScaleRequest, TenantRequest,
+};
+use bellows_proto::types::AppSpec;
+use bellows_types::capability::LIKE_DOCKER;
+use clap::{Args, Subcommand};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::json;
+
+use super::logs::{self, ProjectLogFlags};
+use crate::capabilities::LeaderCapabilities;
+use crate::connection::{Connection, idempotency_key};
+use crate::failure::Failure;
+use crate::globals::Globals;
+use crate::waiting::{self, WaitFlags, WaitTarget};
+use crate::{appfile, output, units};
+
+const MAX_PARALLEL_REQUESTS: usize = 16;
+
+#[derive(Subcommand, Debug)]
+pub enum ProjectCommand {
+    /// Stop all apps, each before those that it depends on; files outside of volumes are lost
+    #[command(after_help = "Example:\n  bellows project stop shop\n\nJSON: {project, apps}")]
+    Stop {
+        #[command(flatten)]
+        project: ProjectName,
+        #[command(flatten)]
+        limit: TimeLimit,
+    },
+    /// Start the apps that are stopped, and the services that have exited
+    #[command(after_help = "Example:\n  bellows project start shop --wait\n\nJSON: {project, apps}")]
+    Start {
+        #[command(flatten)]
+        project: ProjectName,
+        #[command(flatten)]
+        waiting: WaitFlags,
+    },
+    /// Stop and remove all apps; volumes and secrets stay
+    #[command(
+        after_help = "Example:\n  bellows project rm shop --volumes\n\nJSON: {project, apps, volumes, kept_volumes}"
+    )]
+    Rm {
+        #[command(flatten)]
+        project: ProjectName,
+        /// Also delete the project's own volumes that its apps use, with their data
+        #[arg(long)]
+        volumes: bool,
+        #[command(flatten)]
+        limit: TimeLimit,
+    },
+    /// Show the logs of all apps, merged by time
+    #[command(after_help = "Example:\n  bellows project logs shop --tail 20 -f")]
+    Logs {
+        #[command(flatten)]
+        project: ProjectName,
+        #[command(flatten)]
+        flags: ProjectLogFlags,
+    },
+}
+
+#[derive(Args, Debug)]
+pub struct ProjectName {
+    /// The project [default: the Compose project of the current folder]
+    #[arg(value_name = "PROJECT")]
+    name: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub struct TimeLimit {
+    /// How long to wait until all replicas have stopped
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::duration_ms)]
+    timeout: u64,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum AppChange {
+    Stop,
+    Start,
+    Remove,
+}
+
+struct DeployedProject<'g> {
+    name: String,
+    apps: Vec<AppSpec>,
+    connection: Connection,
+    globals: &'g Globals,
+    started: Instant,
+}
+
+pub async fn run(command: ProjectCommand, globals: &Globals) -> Result<(), Failure> {
+    let until = |TimeLimit { timeout }| WaitFlags { wait: true, timeout };
+    match command {
+        ProjectCommand::Stop { project, limit } => {
+            let mut project = DeployedProject::find(project, globals).await?;
+            LeaderCapabilities::fetch(&mut project.connection).await?.require(LIKE_DOCKER, "stopping a project")?;
+            project.change_all(AppChange::Stop, &until(limit)).await?;
+            project.report("stopped")
+        }
+        ProjectCommand::Start { project, waiting } => {
+            let mut project = DeployedProject::find(project, globals).await?;
+            LeaderCapabilities::fetch(&mut project.connection).await?.require(LIKE_DOCKER, "starting a project")?;
+            project.change_all(AppChange::Start, &waiting).await?;
+            project.report("started")
+        }
+        ProjectCommand::Rm { project, volumes, limit } => {
+            DeployedProject::find(project, globals).await?.remove(volumes, &until(limit)).await
+        }
+        ProjectCommand::Logs { project, flags } => {
+            let DeployedProject { apps, connection, .. } = DeployedProject::find(project, globals).await?;
+            logs::of_apps(connection, apps.into_iter().map(|app| app.name).collect(), flags, globals).await
+        }
+    }
+}
+
+impl<'g> DeployedProject<'g> {
+    async fn find(ProjectName { name }: ProjectName, globals: &'g Globals) -> Result<Self, Failure> {
+        let name = name.map_or_else(|| appfile::current_project(globals), |name| Ok(stored_project_name(&name)))?;
+        let mut connection = Connection::open(globals)?;
+        let request = ListAppsRequest { tenant: globals.tenant.clone(), app: String::new() };
+        let listed = connection.call(async |client| client.list_apps(request.clone()).await).await?.apps;
+        let of_tenant = listed.into_iter().filter(|app| app.tenant == globals.tenant && !app.removing);
+        let specs = of_tenant.filter_map(|app| app.spec).filter(|spec| !spec.project.is_empty());
+        let (apps, others): (Vec<_>, Vec<_>) = specs.partition(|spec| spec.project == name);
+        if apps.is_empty() {
+            let known = Vec::from_iter(others.iter().map(|spec| &*spec.project).collect::<BTreeSet<_>>());
+            let hint = match known.is_empty() {
+                true => "`bellows volume ls` shows the volumes that removed projects have left".to_owned(),
+                false => format!("the projects are: {}", known.join(", ")),
+            };
+            return Err(Failure::not_found(format!("tenant {} has no project \"{name}\"", globals.tenant)).hint(hint));
+        }
+        Ok(Self { name, apps, connection, globals, started: Instant::now() })
+    }
+
+    /// An app is stopped only when those that depend on it have stopped, because they may still save their work there.
+    /// At a start, the controller lets them wait for each other.
+    async fn change_all(&mut self, change: AppChange, waiting: &WaitFlags) -> Result<(), Failure> {
+        let mut groups = dependents_first(&self.apps);
+        if change == AppChange::Start {
+            groups.reverse();
+        }
+        let mut targets = Vec::new();
+        for group in groups {
+            let requests = group.into_iter().map(|app| send(self.connection.clone(), app, change));
+            targets.extend(stream::iter(requests).buffered(MAX_PARALLEL_REQUESTS).try_collect::<Vec<_>>().await?);
+            if change != AppChange::Start {
+                let stopping = std::mem::take(&mut targets);
+                let stopped =
+                    waiting::until_all_settled(&mut self.connection, &stopping, waiting, self.globals, self.started);
+                stopped
+                    .await
+                    .map_err(|failure| failure.hint("the apps that they depend on still run; repeat this command"))?;
+            }
+        }
+        if waiting.wait && !targets.is_empty() {
+            waiting::until_all_settled(&mut self.connection, &targets, waiting, self.globals, self.started).await?;
+        }
+        Ok(())
+    }
+
+    fn names(&self) -> Vec<&str> {
+        self.apps.iter().map(|app| &*app.name).collect()
+    }
+
+    fn report(&self, done: &str) -> Result<(), Failure> {
+        let text = format!("project {} {done}: {}", self.name, self.names().join(", "));
+        output::result(self.globals, &json!({ "project": self.name, "apps": self.names() }), &text)
+    }
+
+    async fn remove(mut self, with_volumes: bool, waiting: &WaitFlags) -> Result<(), Failure> {
+        let mounts = self.apps.iter().flat_map(|app| &app.mounts).flat_map(|mounts| &mounts.volumes);
+        let used: BTreeSet<String> = mounts.map(|volume| volume.name.clone()).collect();
+        let deletable = if with_volumes { self.own_volumes(&used).await? } else { BTreeSet::new() };
+        self.change_all(AppChange::Remove, waiting).await?;
+        for name in &deletable {
+            let request = ObjectRequest { tenant: self.globals.tenant.clone(), name: name.clone() };
+            let removed = self.connection.call(async |client| client.remove_volume(request.clone()).await).await;
+            removed.map_err(|failure| {
+                failure.hint("the apps are removed; `bellows volume ls` shows the volumes that are left")
+            })?;
+        }
+
+        let (deleted, kept): (Vec<&str>, Vec<&str>) =
+            used.iter().map(String::as_str).partition(|name| deletable.contains(*name));
+        let mut text = format!("project {} removed: {}", self.name, self.names().join(", "));
+        if !deleted.is_empty() {
+            text += &format!("\nvolumes deleted: {}", deleted.join(", "));
+        }
+        if !kept.is_empty() {
+            text += &format!("\nvolumes kept: {}; `bellows volume rm NAME` deletes one", kept.join(", "));
+        }
+        let view = json!({ "project": self.name, "apps": self.names(), "volumes": deleted, "kept_volumes": kept });
+        output::result(self.globals, &view, &text)
+    }
+
+    /// Returns the volumes that are named after the project, and that no other app uses. An external volume keeps its data.
+    async fn own_volumes(&mut self, used: &BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
+        let request = TenantRequest { tenant: self.globals.tenant.clone() };
+        let volumes = self.connection.call(async |client| client.list_volumes(request.clone()).await).await?.volumes;
+        let (prefix, apps) = (format!("{}-", self.name.replace('_', "-")), BTreeSet::from_iter(self.names()));
+        let own = volumes.into_iter().filter(|volume| {
+            used.contains(&volume.name)
+                && volume.name.starts_with(&prefix)
+                && volume.apps.iter().all(|app| apps.contains(&**app))
+        });
+        Ok(own.map(|volume| volume.name).collect())
+    }
+}
+
+async fn send(mut connection: Connection, spec: &AppSpec, change: AppChange) -> Result<WaitTarget<'_>, Failure> {
+    let (tenant, app, idempotency_key) = (spec.tenant.clone(), spec.name.clone(), idempotency_key());
+    let AppChanged { id, generation, .. } = if change == AppChange::Remove {
+        let request = RemoveAppRequest { tenant, app, idempotency_key, expected_generation: None };
+        connection.call(async |client| client.remove_app(request.clone()).await).await?
+    } else {
+        let stopped = Some(change == AppChange::Stop);
+        let request = ScaleRequest { tenant, app, idempotency_key, stopped, ..ScaleRequest::default() };
+        connection.call(async |client| client.scale(request.clone()).await).await?
+    };
+    let removed_id = (change == AppChange::Remove).then_some(id);
+    Ok(WaitTarget { tenant: &spec.tenant, app: &spec.name, generation, removed_id, ..WaitTarget::default() })
+}
+
+/// Returns groups of apps. No app depends on one of its own group, or of an earlier one. The controller allows no cycles.
+fn dependents_first(apps: &[AppSpec]) -> Vec<Vec<&AppSpec>> {
+    let mut dependents: BTreeMap<&str, (&AppSpec, usize)> = apps.iter().map(|app| (&*app.name, (app, 0))).collect();
+    for name in apps.iter().flat_map(|app| &app.depends_on) {
+        dependents.entry(name).and_modify(|(_, count)| *count += 1);
+    }
+    let mut groups = Vec::new();
+    let mut next: Vec<&AppSpec> = dependents.values().filter(|(_, count)| *count == 0).map(|(app, _)| *app).collect();
+    while !next.is_empty() {
+        let group = std::mem::take(&mut next);
+        for name in group.iter().flat_map(|app| &app.depends_on) {
+            let Some((app, count)) = dependents.get_mut(&**name) else { continue };
+            *count -= 1;
+            next.extend((*count == 0).then_some(*app));
+        }
+        groups.push(group);
+    }
+    groups
+}
