@@ -18,6 +18,7 @@ mod data;
 mod debian;
 mod demo;
 mod dev;
+mod docker;
 mod example_stack;
 mod exec;
 mod explain;
