@@ -33,7 +33,7 @@ pub struct DockerRunSpec {
 
 /// The TCP ports on which an attempt listens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listeners {
+pub struct ListeningPorts {
     /// On its own address, or on all addresses.
     pub reachable: BTreeSet<u16>,
     /// On a loopback address.
@@ -82,7 +82,7 @@ impl ManagedReplica {
 
     /// Returns a warning for a declared port that works only inside the replica. That is a mistake also under Docker.
     pub(crate) fn private_port_warning(&self) -> Option<Reason> {
-        let Listeners { reachable, private } = &self.observed.listeners;
+        let ListeningPorts { reachable, private } = &self.observed.listeners;
         let mut declared = self.spec.docker.as_ref()?.declared_ports.iter();
         let port = declared.find(|port| private.contains(port) && !reachable.contains(port))?;
         Some(Reason::new("private_port", self.describe_closed(*port)))
@@ -97,7 +97,7 @@ impl ManagedReplica {
 }
 
 impl AgentCore {
-    pub(crate) fn listeners_changed(&mut self, id: ReplicaId, attempt: u32, listeners: Listeners) {
+    pub(crate) fn listeners_changed(&mut self, id: ReplicaId, attempt: u32, listeners: ListeningPorts) {
         if let Some(replica) = self.live_attempt(id, attempt).filter(|replica| replica.has_process()) {
             replica.observed.listeners = listeners;
             self.mark_changed(id);

@@ -65,7 +65,7 @@ pub enum Input {
     /// The app began or stopped listening on the port that decides readiness.
     Listening { replica: ReplicaId, attempt: u32, listening: bool },
     /// The app has opened or closed a port. Answers `Effect::WatchListeners`.
-    ListenersChanged { replica: ReplicaId, attempt: u32, listeners: crate::docker::Listeners },
+    ListenersChanged { replica: ReplicaId, attempt: u32, listeners: crate::docker::ListeningPorts },
     /// The app has not listened on its port for a while. The message says where it listens instead.
     PortClosed { replica: ReplicaId, attempt: u32, message: String },
     /// A health check finished. Answers `Effect::Check`.

@@ -1,7 +1,7 @@
 //! One replica: its desired state, written only by orders, and its observed state, written only by events of the runtime.
 
 use crate::activity::ActivityTracker;
-use crate::docker::Listeners;
+use crate::docker::ListeningPorts;
 use crate::effect::ReplicaEndpoint;
 use crate::health::{Probe, ProbeTracker};
 use crate::ids::{AppId, LastOrder, ReplicaId, RevisionNumber, SpecDigest};
@@ -94,7 +94,7 @@ pub(crate) struct ObservedState {
     /// The app listens on its port, or has none. With `like_docker` this alone makes the attempt ready.
     pub(crate) listening: bool,
     /// Known only with `like_docker`.
-    pub(crate) listeners: Listeners,
+    pub(crate) listeners: ListeningPorts,
     pub(crate) probes: ProbeTracker,
     pub(crate) startup_cpu: StartupCpu,
     /// It was started or woken although the CPU of its node was reserved, and that is still so.
@@ -178,7 +178,7 @@ impl ManagedReplica {
             phase: Phase::New,
             address: String::new(),
             listening: false,
-            listeners: Listeners::default(),
+            listeners: ListeningPorts::default(),
             probes: ProbeTracker::default(),
             startup_cpu: StartupCpu::EndedAt(now),
             borrows_cpu: reason.borrows_cpu(),
@@ -202,7 +202,7 @@ impl ManagedReplica {
         self.observed.address = address;
         self.observed.started_at = started_at;
         self.observed.listening = self.spec.ready_port.is_none() && self.spec.docker.is_none();
-        self.observed.listeners = Listeners::default();
+        self.observed.listeners = ListeningPorts::default();
         self.observed.was_ready = false;
         self.observed.frozen = false;
         self.observed.commands = 0;

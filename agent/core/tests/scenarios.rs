@@ -57,6 +57,8 @@ scenario!(kept_room_of_a_volume_when_cut_off);
 scenario!(kept_room_without_a_leader);
 scenario!(unsubscribe_after_an_hour);
 scenario!(health_checks);
+scenario!(like_docker);
+scenario!(like_docker_successor);
 scenario!(freeze);
 scenario!(frozen_volume);
 scenario!(standby_agent_restart);

@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use bellows_agent_core::docker::Listeners;
+use bellows_agent_core::docker::ListeningPorts;
 use bellows_agent_core::{Input, ReplicaId};
 use bellows_runtime::ContainerId;
 use bellows_runtime::handle::Error as RuntimeError;
@@ -40,7 +40,7 @@ struct WatchedListeners {
     attempt: u32,
     id: ContainerId,
     /// What the core was told last.
-    listeners: Listeners,
+    listeners: ListeningPorts,
     since: Instant,
     next_poll: Instant,
 }
@@ -82,7 +82,7 @@ impl PortWatcher {
     pub(crate) fn add_all_ports(&self, replica: ReplicaId, attempt: u32) {
         let now = Instant::now();
         let id = container_id(replica, attempt);
-        let listeners = Listeners::default();
+        let listeners = ListeningPorts::default();
         self.push(PortWatch::All(WatchedListeners { replica, attempt, id, listeners, since: now, next_poll: now }));
     }
 
@@ -157,7 +157,7 @@ impl WatchedListeners {
         };
         let (private, reachable): (Vec<_>, Vec<_>) = addresses.iter().partition(|address| address.ip().is_loopback());
         let ports = |addresses: Vec<&SocketAddr>| addresses.into_iter().map(SocketAddr::port).collect();
-        let listeners = Listeners { reachable: ports(reachable), private: ports(private) };
+        let listeners = ListeningPorts { reachable: ports(reachable), private: ports(private) };
         if listeners == self.listeners {
             return true;
         }

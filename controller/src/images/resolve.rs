@@ -36,7 +36,7 @@ enum KnownImage {
 }
 
 #[derive(Clone)]
-pub(crate) struct ResolvedImage {
+pub(crate) struct ImageOfApp {
     digest: String,
     /// For the operator.
     pub(crate) notice: Option<String>,
@@ -53,14 +53,14 @@ impl ImageService {
         specs: Vec<&mut AppSpec>,
         pull: bool,
         by: Option<&ApiCall>,
-    ) -> Result<Vec<ResolvedImage>, Status> {
+    ) -> Result<Vec<ImageOfApp>, Status> {
         let name_of =
             |spec: &AppSpec| if spec.image_digest.is_empty() { spec.image.clone() } else { spec.image_digest.clone() };
         let keys: Vec<_> = specs.iter().map(|spec| (spec.tenant.clone(), spec.name.clone(), name_of(spec))).collect();
         let look_up_all = move |core: &Core| {
             keys.iter().map(|(tenant, app, name)| look_up(core, tenant, app, name)).collect::<Vec<_>>()
         };
-        let mut resolved: BTreeMap<(TenantImage, KnownImage), ResolvedImage> = BTreeMap::new();
+        let mut resolved: BTreeMap<(TenantImage, KnownImage), ImageOfApp> = BTreeMap::new();
         let mut images = Vec::new();
         for (spec, known) in specs.into_iter().zip(self.driver.read(look_up_all).await?) {
             let image = match resolved.entry(known) {
@@ -82,7 +82,7 @@ impl ImageService {
         known: &KnownImage,
         pull: bool,
         by: Option<&ApiCall>,
-    ) -> Result<ResolvedImage, Status> {
+    ) -> Result<ImageOfApp, Status> {
         let name = image.name.as_str();
         let (digest, notice) = match known {
             KnownImage::Loaded(digest) => (digest.clone(), (pull && name != digest).then(|| was_loaded(name))),
@@ -98,7 +98,7 @@ impl ImageService {
                 (self.resolve_in_registry(image, by).await?.0.to_string(), None)
             }
         };
-        Ok(ResolvedImage { facts: self.facts(&digest).await, digest, notice })
+        Ok(ImageOfApp { facts: self.facts(&digest).await, digest, notice })
     }
 
     async fn facts(&self, digest: &str) -> Option<ImageFacts> {

@@ -318,7 +318,7 @@ impl Simulation {
         let input = match self.specs.get(&spec).filter(|spec| spec.like_docker.is_some()) {
             Some(spec) => {
                 let listeners =
-                    agent::docker::Listeners { reachable: spec.known_ports().collect(), ..Default::default() };
+                    agent::docker::ListeningPorts { reachable: spec.known_ports().collect(), ..Default::default() };
                 agent::Input::ListenersChanged { replica, attempt, listeners }
             }
             None => agent::Input::Listening { replica, attempt, listening: true },

@@ -1,6 +1,6 @@
 //! The words of a script.
 
-use bellows_agent_core::docker::{DockerRunSpec, Listeners};
+use bellows_agent_core::docker::{DockerRunSpec, ListeningPorts};
 use bellows_agent_core::health::StartPeriod;
 use bellows_agent_core::input::SingleRun;
 use bellows_agent_core::input::{FoundAttempt, FoundState, ReplicaSample, UsageCounters};
@@ -261,7 +261,7 @@ pub fn probe(word: &str) -> Probe {
 }
 
 /// Ports, those on a loopback address as `lo:PORT`.
-pub fn listeners(words: &[&str]) -> Listeners {
+pub fn listeners(words: &[&str]) -> ListeningPorts {
     let private = words.iter().filter_map(|word| word.strip_prefix("lo:")).flat_map(str::parse).collect();
-    Listeners { reachable: words.iter().flat_map(|word| word.parse()).collect(), private }
+    ListeningPorts { reachable: words.iter().flat_map(|word| word.parse()).collect(), private }
 }

@@ -4,10 +4,10 @@
 
 use bellows_types::app::docker::MAX_LISTED_PORTS;
 use bellows_types::app::mounts::is_within;
-use bellows_types::app::{CheckAction, HealthCheck};
+use bellows_types::app::{CheckAction, HealthCheck, ReplicaLimits};
 use bellows_types::capability::LIKE_DOCKER;
 use bellows_types::shell::shell_word;
-use bellows_types::{AppSpec, CpuMilli, Millis, feature_level};
+use bellows_types::{AppSpec, Millis, feature_level};
 
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
@@ -20,9 +20,7 @@ const CHECK_RETRIES: u32 = 3;
 const START_INTERVAL: Millis = Millis(5_000);
 /// Images declare these only to get a fast or writable folder. A volume would cost them their rolling releases.
 const TEMPORARY_FOLDERS: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/var/run"];
-/// Docker reserves no CPU. With the usual reservation, a node would take only ten services for each core.
-const RESERVED_CPU: CpuMilli = CpuMilli(10);
-/// That of the usual reservation.
+/// That of the usual reservation, which the smaller one must not lower.
 const CPU_WEIGHT: u32 = 10;
 const MAX_NOTICES: usize = 8;
 
@@ -69,7 +67,7 @@ fn drop_unsupported_rules(view: &ClusterView<'_>, app: Option<&App>, spec: &mut 
 fn follow_docker(spec: &mut AppSpec, image: &ImageFacts) {
     let Some(rules) = &mut spec.like_docker else { return };
     if spec.limits.no_cpu_limit {
-        spec.resources.cpu = RESERVED_CPU;
+        spec.resources.cpu = ReplicaLimits::DOCKER_CPU;
         spec.limits.cpu_weight.get_or_insert(CPU_WEIGHT);
     }
     rules.exposed_ports = image.ports.iter().copied().take(MAX_LISTED_PORTS).collect();

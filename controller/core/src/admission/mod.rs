@@ -30,7 +30,6 @@ use crate::model::apply::nearest;
 use crate::model::command::{Change, OperationStart, Outcome, Refusal};
 use crate::model::operations::{TransferSource, Work};
 use crate::model::permitted::PermittedOptions;
-use crate::model::runs::{RunChange, RunStep};
 use crate::plan::{kill, replacements};
 use crate::request::{Request, Requester};
 
@@ -113,18 +112,12 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
             apps::revise(ctx, model.find_app(&tenant, &name)?, roll_back_to)?
         }
         Request::Promote { tenant, name, is_full } => rollouts::promote(ctx, model.find_app(&tenant, &name)?, is_full)?,
-        Request::RestartReplica { id } => {
-            replacements::check_restart(view, id).map(|()| AdmittedAction::RestartReplica(id))?.into()
-        }
+        Request::RestartReplica { id } => restart_replica(view, id)?,
         Request::Scale { tenant, name, replicas, expected } => {
             Change::ScaleApp { tenant, name, replicas, expected }.into()
         }
         Request::OverrideScale(request) => Change::OverrideScale(request).into(),
-        Request::SetStopped { tenant, name, is_stopped } => {
-            require_feature_level(view, feature_level::ROLLOUTS)?;
-            let subject = model.find_app(&tenant, &name)?.id;
-            Change::Run(Box::new(RunChange { subject, step: RunStep::SetStopped(is_stopped) })).into()
-        }
+        Request::SetStopped { tenant, name, is_stopped } => runs::set_stopped(ctx, &tenant, &name, is_stopped)?,
         Request::SetMetric(update) => Change::SetMetric(update).into(),
         Request::Remove { tenant, name, expected } => Change::RemoveApp { tenant, name, expected }.into(),
         Request::SetNodeState { node, state } => {
@@ -172,6 +165,10 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         Request::KillReplica { id } => kill::check(view, id).map(|()| AdmittedAction::KillReplica(id))?.into(),
     };
     check_changes(view, &admission.action).map(|()| admission)
+}
+
+fn restart_replica(view: &ClusterView<'_>, id: bellows_types::ReplicaId) -> Result<AdmittedRequest, Refusal> {
+    replacements::check_restart(view, id).map(|()| AdmittedAction::RestartReplica(id).into())
 }
 
 fn check_changes(view: &ClusterView<'_>, action: &AdmittedAction) -> Result<(), Refusal> {

@@ -113,3 +113,15 @@ pub(super) fn stop(
     };
     Ok(Change::Run(Box::new(RunChange { subject: id, step: RunStep::Stop(result) })).into())
 }
+
+/// Stops an app with its runs, or starts it again.
+pub(super) fn set_stopped(
+    ctx: &AdmissionContext<'_>,
+    tenant: &str,
+    name: &str,
+    is_stopped: bool,
+) -> Result<AdmittedRequest, Refusal> {
+    require_feature_level(&ctx.view, feature_level::ROLLOUTS)?;
+    let subject = ctx.view.model.find_app(tenant, name)?.id;
+    Ok(Change::Run(Box::new(RunChange { subject, step: RunStep::SetStopped(is_stopped) })).into())
+}

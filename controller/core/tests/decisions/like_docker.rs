@@ -130,7 +130,7 @@ fn only_a_dependent_that_asks_for_health_waits_for_it() {
 #[test]
 fn a_port_is_refused_until_it_has_been_open_and_a_successor_must_open_it() {
     let (mut cluster, node) = cluster();
-    let port = |port| Port { port, protocol: Protocol::Tcp, ..app("db", 1).ports.remove(0) };
+    let port = |port| Port { port, name: format!("p{port}"), protocol: Protocol::Tcp, ..app("db", 1).ports.remove(0) };
     let db = AppSpec { ports: vec![port(4_369), port(5_672)], ..service("db") };
     deploy(&mut cluster, apply(db.clone()));
     let refused = |cluster: &TestCluster| cluster.agents[&node].published[&cluster.app("db")].refused_ports.clone();
@@ -165,4 +165,16 @@ fn a_deployed_service_gets_the_rules_and_its_volume_only_with_a_change_that_lose
     assert_eq!(after.health.readiness.expect("the image's check").initial_delay, Millis(30_000));
     let again = cluster.request(with_image(changed(service("db")), false));
     assert!(matches!(again, Some(Outcome::App { changed: false, .. })), "{again:?}");
+}
+
+#[test]
+fn a_node_takes_more_than_ten_services_for_each_core() {
+    let (mut cluster, _) = cluster();
+    let without_cpu = |number| {
+        let mut spec = AppSpec { resources: resources(100, 16), ..service(&format!("s{number}")) };
+        spec.limits.no_cpu_limit = true;
+        spec
+    };
+    deploy(&mut cluster, Request::apply((0..60).map(without_cpu)));
+    assert!((0..60).all(|number| running(&cluster, &format!("s{number}")) == 1));
 }

@@ -45,11 +45,15 @@ pub struct DiskRates {
 impl ReplicaLimits {
     /// The reservation of an app file without `resources.cpu`.
     pub const DEFAULT_CPU: CpuMilli = CpuMilli(100);
+    /// The same with `like_docker`. Docker reserves none, and a node must take more than ten such services for each core.
+    pub const DOCKER_CPU: CpuMilli = CpuMilli(10);
 
     pub(super) fn validate(&self, reserved: Resources, validator: &mut Validator) {
         validator.require(
             !self.no_cpu_limit
-                || reserved.cpu == Self::DEFAULT_CPU && self.cpu_limit.is_none() && !self.cpu_is_declared,
+                || [Self::DEFAULT_CPU, Self::DOCKER_CPU].contains(&reserved.cpu)
+                    && self.cpu_limit.is_none()
+                    && !self.cpu_is_declared,
             "no_cpu_limit",
             "is only for apps that declare no CPU",
             "clear it, and set resources.cpu_limit",
