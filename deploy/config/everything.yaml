@@ -148,18 +148,3 @@ secrets:
 volumes: [{name: cache, path: /var/cache/web, size: 1Gi, shared: true, read_only: true, copy: false}]
 host_folders: [{source: /srv/media, path: /media, writable: false}]
 tmpfs: [{path: /tmp, size: 16Mi}]
----
-name: broker                            # what `bellows import` makes of a Compose service
-image: rabbitmq:4
-depends_on: [web]
-image_volumes: {prefix: broker, sizes: {broker--var-lib-rabbitmq: 8Gi}}   # a volume for each VOLUME of the image
-like_docker:
-  restart: on_failure
-  max_restarts: 5
-  ignore_image_check: true
-  interval: 10s                         # these three change the image's HEALTHCHECK
-  timeout: 5s
-  retries: 6
-  start_period: 1m
-  start_interval: 2s
-  only_started: [web]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bellows_proto::types::{AppSpec, DockerRules, ImageVolumes};
 use bellows_types::app::bounds;
 use bellows_types::app::jobs::MAX_DEPENDENCIES;
+use serde_json::json;
 
 use super::block_format::BlockFormat;
 use super::collections::{mapping, short_list};
@@ -58,7 +59,11 @@ fn rules() -> ValueFormat<DockerRules> {
             block.reject::<()>(problems, "has `max_restarts` with `restart: always`; remove one of them");
         }
     });
-    block.build().named("DockerRules", "How a service follows Docker")
+    let with_limit = json!({ "max_restarts": { "properties": { "restart": { "const": "on_failure" } } } });
+    block
+        .build()
+        .with_schema(json!({ "dependentSchemas": with_limit }))
+        .named("DockerRules", "How a service follows Docker")
 }
 
 fn image_volumes() -> ValueFormat<ImageVolumes> {

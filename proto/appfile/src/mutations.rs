@@ -58,7 +58,7 @@ pub fn documents_with_builds() -> [Value; 3] {
     let full = json!({
         "context": "web", "dockerfile": "Other", "args": { "A": 1 }, "target": "prod", "labels": { "a.b": "c" },
         "contexts": { "lib": "../lib" }, "secrets": [{ "id": "a", "file": "key" }, { "id": "b", "env": "KEY" }],
-        "no_cache": true, "pull": true, "always": true, "network": "none",
+        "no_cache": true, "pull": true, "always": true, "network": "none", "tags": ["base"],
     });
     [
         json!({ "name": "web", "build": "." }),

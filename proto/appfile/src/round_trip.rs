@@ -45,11 +45,19 @@ fn examples() -> Vec<Value> {
         "schedule": { "cron": "0 3 * * *", "time_zone": "Europe/Berlin", "overlap": "replace", "missed": "skip" },
     });
     let chat = json!({ "name": "chat", "image": "chat", "ports": [80], "sticky": { "cookie": "room" } });
+    let of_compose = json!({
+        "name": "broker", "image": "broker", "depends_on": ["db"],
+        "image_volumes": { "prefix": "broker", "sizes": { "broker--data": "8Gi" } },
+        "like_docker": {
+            "max_restarts": 5, "ignore_image_check": true, "interval": "10s", "timeout": "5s", "retries": 6,
+            "start_period": "1m", "start_interval": "2s", "only_started": ["db"],
+        },
+    });
     let mut examples = valid_documents();
     let signals = include_str!("../../../deploy/config/signals.yaml");
     let files =
         [everything, demand, signals].map(|file| serde_saphyr::from_str(file).expect("the example file is YAML"));
-    examples.extend(files.into_iter().chain([rest, in_project, nightly, chat]));
+    examples.extend(files.into_iter().chain([rest, in_project, nightly, chat, of_compose]));
     examples
 }
 
@@ -164,7 +172,8 @@ fn characters_that_yaml_allows_only_as_escapes_are_escaped() {
 fn the_domain_type_keeps_every_field() {
     for spec in example_specs() {
         let domain = bellows_types::AppSpec::try_from(spec.clone()).expect("the example is valid");
-        assert_eq!(AppSpec::from(&domain), normalized(spec));
+        // The controller makes volumes of this field.
+        assert_eq!(AppSpec::from(&domain), AppSpec { image_volumes: None, ..normalized(spec) });
     }
 }
 

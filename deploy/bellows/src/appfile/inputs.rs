@@ -153,6 +153,21 @@ pub fn current_project(globals: &Globals) -> Result<String, Failure> {
     })
 }
 
+/// Returns the external volumes of a project, if its Compose file is in the current folder.
+pub fn external_volumes(project: &str, globals: &Globals) -> Result<Vec<String>, Failure> {
+    let flags = ComposeFlags { project_name: Some(project.to_owned()), ..ComposeFlags::default() };
+    let options = flags.options(globals)?;
+    if compose::files_in(Path::new("."), &options).is_empty() {
+        return Ok(Vec::new());
+    }
+    let translated = compose::translate(&files_of_project(&[".".into()], &options)?, &options).map_err(|problems| {
+        Failure::usage("cannot tell from this folder's Compose file which volumes are external; nothing was changed")
+            .problems(problems)
+            .hint("leave out --volumes, and use `bellows volume rm`")
+    })?;
+    Ok(translated.external_volumes)
+}
+
 fn files_of_project(paths: &[PathBuf], options: &ComposeOptions) -> Result<Vec<ComposeFile>, Failure> {
     if let Some(folder) = paths.iter().find(|path| path.is_dir() && compose::files_in(path, options).is_empty()) {
         return Err(Failure::not_found(format!(

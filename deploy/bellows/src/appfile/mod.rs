@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 
 use bellows_appfile::{DeclaredApp, parse_declared};
 
-pub use self::inputs::{ComposeFlags, ProjectExtras, current_project, load_all, load_project, note_text};
+pub use self::inputs::{
+    ComposeFlags, ProjectExtras, current_project, external_volumes, load_all, load_project, note_text,
+};
 use crate::failure::{Failure, Problem};
 
 /// Reads all apps of a file; `-` is standard input. Apps without a tenant get `tenant`.

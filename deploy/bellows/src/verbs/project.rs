@@ -199,12 +199,13 @@ impl<'g> DeployedProject<'g> {
         output::result(self.globals, &view, &text)
     }
 
-    /// Returns the volumes that are named after the project, and that no other app uses. An external volume keeps its data.
+    /// Returns the volumes that are named after the project, that no other app uses, and that are not external.
     async fn own_volumes(&mut self, used: &BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
         let request = TenantRequest { tenant: self.globals.tenant.clone() };
         let volumes = self.connection.call(async |client| client.list_volumes(request.clone()).await).await?.volumes;
         let (prefix, apps) = (format!("{}-", self.name.replace('_', "-")), BTreeSet::from_iter(self.names()));
-        let own = volumes.into_iter().filter(|volume| {
+        let external = appfile::external_volumes(&self.name, self.globals)?;
+        let own = volumes.into_iter().filter(|volume| !external.contains(&volume.name)).filter(|volume| {
             used.contains(&volume.name)
                 && volume.name.starts_with(&prefix)
                 && volume.apps.iter().all(|app| apps.contains(&**app))

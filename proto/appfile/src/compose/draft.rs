@@ -21,6 +21,7 @@ pub struct ProjectSecret {
 #[derive(Default)]
 pub struct ProjectObjects {
     pub secrets: Vec<ProjectSecret>,
+    pub external_volumes: Vec<String>,
     pub secret_names: BTreeSet<String>,
     /// The folders of bind mounts that have become volumes.
     pub data_folders: BTreeSet<PathBuf>,

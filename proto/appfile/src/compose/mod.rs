@@ -58,6 +58,8 @@ pub struct ComposeProject {
     pub app_file: String,
     /// They must be stored before the apps are applied.
     pub secrets: Vec<ProjectSecret>,
+    /// The names in the cluster of the volumes that the project only uses.
+    pub external_volumes: Vec<String>,
     /// The app names of the services whose profiles are not selected.
     pub inactive_apps: Vec<String>,
     /// What has no effect, or another one than under Docker. The most important comes first.
@@ -88,6 +90,7 @@ fn translate_in_steps(
         apps: documents.iter().filter_map(|document| documents::parse(document, options, findings)).collect(),
         app_file: documents::print(&documents, &objects.secrets),
         secrets: objects.secrets,
+        external_volumes: objects.external_volumes,
         inactive_apps: project.inactive.iter().map(|(name, _)| project.app_name(name)).collect(),
         notes: Vec::new(),
     })

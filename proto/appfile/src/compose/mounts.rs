@@ -178,6 +178,7 @@ pub fn named_volume(draft: &mut AppDraft<'_>, source: &Tree) -> ComposeResult<Tr
     let name = draft.project.object_name(key, declaration)?;
     draft.objects.claim(&format!("volume {name}"), key, source)?;
     if is_external(declaration)? {
+        draft.objects.external_volumes.push(name.clone());
         let text =
             "is a volume of the cluster, not Docker's; it starts empty, unless `bellows volume fill` has filled it";
         draft.findings.note_with(Consequence::Data, declaration, &name, text);

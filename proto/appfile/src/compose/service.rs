@@ -46,7 +46,10 @@ pub fn translate_all(
     findings.record(lifecycle::check_cycles(&apps));
     // Services of other profiles may be running, so their volumes count. Their problems matter only when they are selected.
     let inactive = project.inactive.iter().map(|service| {
-        translate(AppDraft::new(project, service, &mut ProjectObjects::default(), &mut ComposeFindings::default()))
+        let mut own = ProjectObjects::default();
+        let app = translate(AppDraft::new(project, service, &mut own, &mut ComposeFindings::default()));
+        objects.external_volumes.append(&mut own.external_volumes);
+        app
     });
     let inactive: Vec<Tree> = inactive.collect();
     mounts::keep_with_node_folders(&mut apps, &inactive, &project.scoped_name("node-folders"), findings);

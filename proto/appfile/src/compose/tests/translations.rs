@@ -14,7 +14,9 @@ fn services_run_as_under_docker() {
                     "egress: true",
                     "init: false",
                     "1Ti",
-                    "!compose.yaml",
+                    "like_docker: {restart: on_failure}",
+                    "image_volumes: {prefix: shop--web}",
+                    "!no effect",
                 ],
             ),
             ("entrypoint: ''\n    command: a b", &["command: [a, b]", "!args"]),
@@ -31,13 +33,13 @@ fn services_run_as_under_docker() {
             ),
             (
                 "links: ['db:sql']\n  db: {image: postgres}",
-                &["aliases: [db, sql]", "depends_on: [shop-db]", "loses its data"],
+                &["aliases: [db, sql]", "depends_on: [shop-db]", "only_started: [shop-db]"],
             ),
             (
                 "restart: on-failure:3\n  b: {image: b, depends_on: {web: {condition: service_completed_successfully}}}",
                 &["kind: job", "retries: 3"],
             ),
-            ("build: app\n  worker: {image: web}", &["context: app", "!\nimage"]),
+            ("build: app\n  worker: {image: web}", &["context: app", "tags: [web]", "!\nimage:"]),
             ("configs: [{source: a, mode: 0440}]\nconfigs: {a: {content: b}}", &["0440", "path: /a"]),
             ("deploy: {placement: {constraints: [node.labels.zone != a]}}", &["not_in: [a]"]),
         ],
@@ -49,7 +51,7 @@ fn mounts_keep_data_or_say_that_they_do_not() {
     check(
         true,
         &[
-            ("volumes: ['./conf:/etc/conf/:ro']", &["from: conf", "!compose.yaml"]),
+            ("volumes: ['./conf:/etc/conf/:ro']", &["from: conf", "!volumes[0]"]),
             ("volumes: ['./conf:/etc/conf']", &["is read-only"]),
             (
                 "volumes: ['./data:/a', './empty:/b', /c]",
@@ -184,9 +186,95 @@ fn services_stay_with_the_data_in_folders_of_a_node() {
             ("volumes: ['/srv/a:/a:ro']", &["!node-folders"]),
             (
                 "volumes: ['/srv:/a:ro']\n  b: {image: b, volumes: ['/srv/b:/b']}",
-                &["web.volumes[0]: keeps", "b.volumes[0]: keeps", "!lacks", "stops it first"],
+                &["web.volumes[0], services.b.volumes[0]: keeps", "!lacks", "stops it first"],
             ),
             ("volumes: ['/srv/a:/a']\n    x-bellows: {constraints: [{label: disk, in: [a]}]}", &["!node-folders"]),
         ],
     );
+}
+
+#[test]
+fn only_a_plain_service_follows_docker() {
+    check(
+        true,
+        &[
+            ("restart: 'no'", &["max_restarts: 0", "!is restarted"]),
+            ("restart: unless-stopped", &["like_docker: {restart: always}"]),
+            ("deploy: {restart_policy: {condition: on-failure, max_attempts: 2}}", &["max_restarts: 2"]),
+            (
+                "healthcheck: {interval: 2s, start_period: 1m, start_interval: 1s}",
+                &["interval: \"2s\"", "start_interval: \"1s\""],
+            ),
+            ("healthcheck: {test: [NONE]}", &["ignore_image_check: true"]),
+            ("restart: 'no'\n    scale: 2", &["whenever it exits", "one address", "!like_docker", "!image_volumes"]),
+            ("x-bellows: {priority: 1}", &["image_volumes", "!like_docker"]),
+            ("expose: [80]\n    x-bellows: {policy: {max: 1}}", &["!image_volumes", "!like_docker"]),
+            (
+                "volumes: [/a]\nvolumes: {web-a: {x-bellows: {size: 1Gi}}, web--b: {x-bellows: {size: 9Gi}}}",
+                &["size: \"1Gi\"", "shop--web--b: \"9Gi\""],
+            ),
+            ("environment: {DB: 'shop-db-1:5432', V: 1.10}\n  db: {image: db}", &["PROJECT-SERVICE-1", "in quotes"]),
+            ("build: app\n    volumes: ['./app:/etc/app:ro']", &["built image's files"]),
+            (
+                "build: {context: app, dockerfile_inline: \"FROM a\\nWORKDIR /src\\nCOPY . .\"}\n    volumes: ['./app:/etc/app:ro']",
+                &["from: app"],
+            ),
+        ],
+    );
+    check(false, &[("volumes: ['./pg:/var/lib/pg']", &["`bellows volume fill shop--web-pg ./pg`"])]);
+}
+
+#[test]
+fn notes_are_merged_and_those_about_data_come_first() {
+    let service =
+        |number| format!("  s{number}: {{image: a, restart: always, tty: true, logging: {{driver: none}}}}\n");
+    let text =
+        format!("services:\n{}  db: {{image: a, volumes: ['./data:/data']}}", String::from_iter((0..50).map(service)));
+    let notes = translate_text(&text).expect("valid").notes;
+    let starts = [
+        "services.db.volumes[0] (data is",
+        "services.db: is restarted",
+        "services.s0.tty, ",
+        "services.s0.logging, ",
+        "unlike",
+    ];
+    assert!(
+        notes.len() == starts.len() && notes.iter().zip(starts).all(|(note, start)| note.message.starts_with(start)),
+        "{notes:#?}"
+    );
+    assert!(notes[2].message.contains("services.s2.tty and 47 more: has no effect"), "{notes:#?}");
+}
+
+#[test]
+fn a_file_name_is_one_word_in_a_suggested_command() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("compose.yaml");
+    std::fs::write(folder.path().join("-a $(b)'"), "hunter2").expect("writable");
+    let text = "{name: shop, services: {web: {image: web, secrets: [a]}}, secrets: {a: {file: \"-a $$(b)'\"}}}";
+    std::fs::write(&path, text).expect("writable");
+    let project = super::translate_files(folder.path(), &[path]).expect("valid");
+    assert!(project.app_file.contains(r"bellows secret set shop-a --file='-a $(b)'\'''"), "{}", project.app_file);
+}
+
+#[test]
+fn an_extended_file_is_read_once_and_includes_do_not_multiply() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let write = |name: &str, text: String| std::fs::write(folder.path().join(name), text).expect("writable");
+    let services = |line: &dyn Fn(u32) -> String| format!("services:\n{}", String::from_iter((0..300).map(line)));
+    write("base.yaml", services(&|number| format!("  s{number}: {{image: a, command: {}}}\n", "x".repeat(1_000))));
+    write(
+        "many.yaml",
+        services(&|number| format!("  s{number}: {{extends: {{file: base.yaml, service: s{number}}}}}\n")),
+    );
+    assert_eq!(
+        super::translate_files(folder.path(), &[folder.path().join("many.yaml")]).expect("valid").apps.len(),
+        300
+    );
+
+    write("9.yaml", "services: {}".to_owned());
+    (0..9).for_each(|level| {
+        write(&format!("{level}.yaml"), format!("include: [{}]", format!("{}.yaml, ", level + 1).repeat(9)))
+    });
+    let refused = super::translate_files(folder.path(), &[folder.path().join("0.yaml")]);
+    assert!(super::report(&refused).contains("more than 2048 times"));
 }
