@@ -230,3 +230,36 @@ fn an_error_of_a_mounted_volume_is_seen_and_repaired() {
     assert!(!volume::inspect(&test.path).expect("it is readable").has_errors);
     fs::write(test.mount().folder.join("note"), "x").expect("it is writable again");
 }
+
+#[test]
+fn an_archive_writes_nothing_outside_of_its_volume() {
+    let outside = tempfile::tempdir().expect("a directory");
+    let entry = |archive: &mut tar::Builder<Vec<u8>>, kind, name: &str| {
+        let mut header = tar::Header::new_gnu();
+        header.set_metadata(&outside.path().metadata().expect("it exists"));
+        header.set_entry_type(kind);
+        header.set_size(0);
+        header.set_link_name(outside.path()).expect("it is short");
+        header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+        header.set_cksum();
+        archive.append(&header, std::io::empty()).expect("it is in memory");
+    };
+    for (kind, name) in [
+        (tar::EntryType::Regular, "top/link/file"),
+        (tar::EntryType::Regular, "top/link"),
+        (tar::EntryType::Directory, "top/link"),
+        (tar::EntryType::Regular, "top/../file"),
+        (tar::EntryType::Link, "top/hard"),
+        (tar::EntryType::Char, "top/device"),
+    ] {
+        let mut archive = tar::Builder::new(Vec::new());
+        entry(&mut archive, tar::EntryType::Directory, "top");
+        entry(&mut archive, tar::EntryType::Symlink, "top/link");
+        entry(&mut archive, kind, name);
+        let test = TestVolume::formatted(16 * MIB);
+        let filled =
+            OpenVolume::open(&test.path).expect("it is mounted").fill(&archive.into_inner().expect("complete")[..]);
+        assert!(filled.expect_err(name).to_string().contains(name.rsplit('/').next().expect("a name")));
+        assert_eq!(outside.path().read_dir().expect("readable").count(), 0);
+    }
+}

@@ -3,6 +3,7 @@
 mod bare;
 mod firewalld;
 mod hosts;
+mod iptables;
 mod lifecycle;
 mod neighbours;
 mod released;
