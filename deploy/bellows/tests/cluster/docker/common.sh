@@ -10,11 +10,11 @@ see() {
 # look SERVICE NAME SCRIPT: observes what a script prints inside a service.
 look() { see "$2" inside "$1" "$3"; }
 
-# Repeats a command until it succeeds.
+# Repeats a command until it succeeds. The case ends if it never does.
 eventually() {
     local end=$((SECONDS + 60))
     until "$@" >/dev/null 2>&1; do
-        ((SECONDS < end)) || { echo "never: $*" && return 1; }
+        ((SECONDS < end)) || { echo "never: $*" && exit 1; }
         sleep 0.1
     done
 }

@@ -13,7 +13,7 @@ services:
   db: {image: busybox, entrypoint: sleep 1000, init: true, user: '70', volumes: ['data:/data', 'old:/old']}
 volumes:
   data: {x-bellows: {size: 32Mi}}
-  old: {external: true, x-bellows: {size: 16Mi}}
+  old: {external: true, name: shop_old, x-bellows: {size: 16Mi}}
 ";
 
 #[test]
@@ -35,21 +35,24 @@ fn a_volume_is_filled_before_the_first_start_and_outlasts_its_project() {
     cli.json(&["volume", "fill", "shop-data", &source, "--size", "16Mi"]);
     cli.fails(&["volume", "fill", "shop-data", &source], "--replace");
     fs::write(store.join("large"), vec![1; 20 << 20]).expect("writable");
-    cli.fails(&["volume", "fill", "shop-data", &source, "--replace", "--size", "16Mi"], "do not fit into 16Mi");
+    cli.fails(&["volume", "fill", "shop-data", &source, "--replace", "--size", "16Mi"], "do not fit into 16");
 
     cli.apply(COMPOSE, &["-p", "shop", "--wait"]);
     let script = "cd /data; busybox stat -c '%n %u:%g %a' . * sub/.wh.file; busybox cat sub/.wh.file";
     let listing = ". 70:50 700\nlink 0:0 777\nsub 70:50 2750\nsub/.wh.file 71:50 4644\nrows";
     assert_eq!(text(&cli.exec("shop-db", &["sh", "-c", script]).stdout), listing);
-    cli.json(&["volume", "fill", "old", "shop-db:/data", "--replace"]);
+    cli.json(&["volume", "fill", "shop-old", "shop-db:/data", "--replace"]);
     cli.json(&["project", "rm", "shop"]);
     cli.apply(COMPOSE, &["-p", "shop", "--wait"]);
     for script in [script, &script.replace("/data", "/old")] {
         assert_eq!(text(&cli.exec("shop-db", &["sh", "-c", script]).stdout), listing);
     }
 
-    let removed = cli.json(&["project", "rm", "shop", "--volumes"]);
-    assert_eq!([&removed["volumes"][0], &removed["kept_volumes"][0]], ["shop-data", "old"]);
+    fs::write(work.path().join("compose.yaml"), COMPOSE).expect("writable");
+    let removed =
+        cli.command(&["project", "rm", "shop", "--volumes"]).current_dir(&work).output().expect("it was built");
+    let removed: serde_json::Value = serde_json::from_slice(&removed.stdout).expect("JSON");
+    assert_eq!([&removed["volumes"][0], &removed["kept_volumes"][0]], ["shop-data", "shop-old"]);
     assert_eq!(cli.rows(&["volume", "ls"]).len(), 1);
     cli.fails(&["project", "stop", "shop"], "has no project");
     cli.apply(&crate::sleeper("last", 1), &["--wait"]);

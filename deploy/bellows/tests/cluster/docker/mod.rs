@@ -16,13 +16,7 @@ use super::eventually;
 use super::support::cli::BELLOWS;
 use super::support::machine;
 
-const TOOLS: [&str; 6] = ["bash", "busybox", "curl", "ip", "jq", "tar"];
-
-/// Clients from outside call this address of the machine.
-fn add_outside_address() {
-    let added = Command::new("ip").args(["address", "add", "203.0.113.1/32", "dev", "lo"]).status();
-    assert!(added.expect("ip is installed").success());
-}
+const TOOLS: [&str; 5] = ["bash", "busybox", "curl", "jq", "tar"];
 
 fn describe_difference(name: &str, expected: &str, found: &str) -> Option<String> {
     let only_in = |one: &str, other: &str, sign| {
@@ -43,7 +37,6 @@ fn bellows_shell(project: &BuildProject) -> Command {
 
 fn compare(file: &str) {
     machine(&[&TOOLS[..], &["buildah", "mkfs.ext4"]].concat());
-    add_outside_address();
     let (project, cases) = (BuildProject::new(), read_cases(file));
     build_base("bellows", &project.path("box"), &|| bellows_shell(&project));
     let outcomes = run_all(&cases, "bellows", &project.path("cases"), &|| bellows_shell(&project));
@@ -125,7 +118,6 @@ impl Drop for DockerEngine {
 #[test(slow)]
 fn docker_does_what_is_recorded() {
     machine(&[&TOOLS[..], &["dockerd", "docker-init", "docker-compose", "docker-buildx"]].concat());
-    add_outside_address();
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = |name: &str| folder.path().join(name);
     let mut engine = Command::new("unshare");
