@@ -69,8 +69,9 @@ impl ManagedReplica {
 
     /// Describes what it lacks of what its predecessor offers.
     pub(crate) fn lack_as_successor(&self) -> Option<String> {
-        let (before, rules, own) =
-            (self.desired.predecessor.as_ref()?, self.spec.docker.as_ref()?, self.docker_state()?);
+        let before = self.desired.predecessor.as_ref()?;
+        let rules = self.spec.docker.as_ref()?;
+        let own = self.docker_state()?;
         // The image's ports do not count, because a setting often replaces them.
         let mut required = before.ports.iter().filter(|port| rules.declared_ports.contains(port));
         let any = before.ports.first().filter(|_| own.ports.is_empty());

@@ -15,6 +15,7 @@ pub(crate) fn blocked_egress(core: &Core, telemetry: &TelemetryState, app: Optio
     });
     let (node, server) = blocked.next()?;
     let others = if blocked.next().is_some() { " and on other nodes" } else { "" };
-    let (name, problem) = (cluster.node_name(*node), &server.reported.egress_problem);
+    let name = cluster.node_name(*node);
+    let problem = &server.reported.egress_problem;
     Some(format!("replicas on {name}{others} cannot reach other machines, because {problem}"))
 }

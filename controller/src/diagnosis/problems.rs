@@ -282,7 +282,8 @@ pub(crate) async fn explain_calls(
     let telemetry = services.telemetry.clone();
     let read = move |core: &Core| {
         let declared = core.view().find_app(&tenant, &name)?;
-        let (app, telemetry) = (declared.id, telemetry.lock());
+        let app = declared.id;
+        let telemetry = telemetry.lock();
         let without_requests = Default::default();
         let counters = telemetry.apps.get(&app).unwrap_or(&without_requests);
         let (refused, open) = (counters.refused_calls, counters.tcp_connections());

@@ -47,7 +47,8 @@ impl OpenVolume {
     }
 
     fn folder(&self, path: &Path) -> io::Result<OwnedFd> {
-        let (flags, beneath) = (OFlags::DIRECTORY | OFlags::CLOEXEC, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
+        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let beneath = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         Ok(rustix::fs::openat2(&self.root, Path::new(".").join(path), flags, Mode::empty(), beneath)?)
     }
 
@@ -73,7 +74,8 @@ impl OpenVolume {
         // The owner comes first, because setting it clears the setuid bit.
         let header = entry.header();
         let id = |id: u64| u32::try_from(id).map(container_id).map_err(io::Error::other);
-        let (user, group) = (Uid::from_raw(id(header.uid()?)?), Gid::from_raw(id(header.gid()?)?));
+        let user = Uid::from_raw(id(header.uid()?)?);
+        let group = Gid::from_raw(id(header.gid()?)?);
         rustix::fs::chownat(&folder, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
         if kind != EntryType::Symlink {
             rustix::fs::chmodat(&folder, name, Mode::from_raw_mode(header.mode()? & 0o7777), AtFlags::empty())?;

@@ -71,7 +71,8 @@ fn follow_docker(spec: &mut AppSpec, image: &ImageFacts) {
         spec.limits.cpu_weight.get_or_insert(CPU_WEIGHT);
     }
     rules.exposed_ports = image.ports.iter().copied().take(MAX_LISTED_PORTS).collect();
-    let (own, of_image) = (&mut rules.timing, image.timing);
+    let own = &mut rules.timing;
+    let of_image = image.timing;
     if spec.health.readiness.is_none() && !rules.ignores_image_check && !image.check.is_empty() {
         spec.health.readiness = Some(HealthCheck {
             action: CheckAction::Exec { command: image.check.clone() },
@@ -114,8 +115,10 @@ fn add_volumes(
         };
         let is_new = !view.model.volumes.contains_key(&object_key(&spec.tenant, &volume.name));
         if is_new && !folder.is_empty && app.is_some_and(|app| has_unsaved_files(view, app, &folder.path)) {
-            let (path, name) = (shell_word(&folder.path), &spec.name);
-            let (volume, app) = (with_tenant_flag(&spec.tenant, &volume.name), with_tenant_flag(&spec.tenant, name));
+            let path = shell_word(&folder.path);
+            let name = &spec.name;
+            let volume = with_tenant_flag(&spec.tenant, &volume.name);
+            let app = with_tenant_flag(&spec.tenant, name);
             return Err(Refusal::Conflict(format!(
                 "{path} gets a volume now, but the running replica has files there, which this change would delete. \
                  To keep them, stop what writes there, run `bellows volume fill {volume} {name}:{path}`, and apply again. \

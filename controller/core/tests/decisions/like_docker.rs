@@ -48,7 +48,8 @@ fn settled(cluster: &TestCluster, name: &str) -> Settled {
 }
 
 fn exit(cluster: &mut TestCluster, node: NodeId, name: &str, code: i32) {
-    let (id, now) = (cluster.running(cluster.app(name))[0], cluster.now);
+    let id = cluster.running(cluster.app(name))[0];
+    let now = cluster.now;
     cluster.agents.get_mut(&node).expect("an agent").end(now, id, ExitStatus::Code(code), EXITED, "it has exited");
 }
 

@@ -189,6 +189,16 @@ proptest! {
     }
 
     #[test]
+    fn a_stopped_or_exited_app_is_restored_and_rejected_by_earlier_releases(app in app().boxed(), exit in of(gone())) {
+        let mut app = without_rollouts(app);
+        app.runs = AppRuns { is_stopped: exit.is_none(), has_exited: exit.is_some(), last_exit: exit.map(Box::new), ..app.runs };
+        let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
+        let stored = model_to_log(&model);
+        prop_assert_eq!(stored.format, 10);
+        prop_assert_eq!(model_from_log(stored).expect("just converted").apps, model.apps);
+    }
+
+    #[test]
     fn named_queues_and_headers_are_restored_and_rejected_by_earlier_releases(app in app().boxed(), metric in super::scaling::metric().boxed()) {
         let is_new = metric.has_named_queue() || metric.has_headers();
         let mut app = without_rollouts(app);

@@ -44,7 +44,8 @@ impl DockerfileNeeds {
     fn parse(text: &str) -> Self {
         let text = text.replace('\r', "").replace("\\\n", " ");
         let lines: std::collections::BTreeSet<&str> = text.lines().map(str::trim).collect();
-        let (mut images, mut features) = (Vec::new(), Vec::new());
+        let mut images = Vec::new();
+        let mut features = Vec::new();
         for line in text.lines() {
             let mut words = line.split_whitespace().peekable();
             let instruction = words.next().unwrap_or_default().to_uppercase();

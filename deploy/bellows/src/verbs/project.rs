@@ -203,7 +203,8 @@ impl<'g> DeployedProject<'g> {
     async fn own_volumes(&mut self, used: &BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
         let request = TenantRequest { tenant: self.globals.tenant.clone() };
         let volumes = self.connection.call(async |client| client.list_volumes(request.clone()).await).await?.volumes;
-        let (prefix, apps) = (format!("{}-", self.name.replace('_', "-")), BTreeSet::from_iter(self.names()));
+        let prefix = format!("{}-", self.name.replace('_', "-"));
+        let apps = BTreeSet::from_iter(self.names());
         let external = appfile::external_volumes(&self.name, self.globals)?;
         let own = volumes.into_iter().filter(|volume| !external.contains(&volume.name)).filter(|volume| {
             used.contains(&volume.name)
@@ -215,7 +216,9 @@ impl<'g> DeployedProject<'g> {
 }
 
 async fn send(mut connection: Connection, spec: &AppSpec, change: AppChange) -> Result<WaitTarget<'_>, Failure> {
-    let (tenant, app, idempotency_key) = (spec.tenant.clone(), spec.name.clone(), idempotency_key());
+    let tenant = spec.tenant.clone();
+    let app = spec.name.clone();
+    let idempotency_key = idempotency_key();
     let AppChanged { id, generation, .. } = if change == AppChange::Remove {
         let request = RemoveAppRequest { tenant, app, idempotency_key, expected_generation: None };
         connection.call(async |client| client.remove_app(request.clone()).await).await?

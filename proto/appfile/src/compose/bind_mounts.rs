@@ -107,7 +107,8 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
 fn fill_advice(draft: &AppDraft<'_>, source: &Path) -> String {
     let folder = if source.is_dir() { source } else { source.parent().unwrap_or(source) };
     let key = dashed(&format!("{}-{}", draft.name, folder.file_name().unwrap_or_default().display()));
-    let (volume, folder) = (draft.project.scoped_name(&key), Path::new(".").join(draft.project.shown(folder)));
+    let volume = draft.project.scoped_name(&key);
+    let folder = Path::new(".").join(draft.project.shown(folder));
     let folder = shell_word(&folder.display().to_string());
     format!("mount a named volume {key}, and first run `bellows volume fill {volume} {folder}`")
 }

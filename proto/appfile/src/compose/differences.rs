@@ -6,14 +6,12 @@ use super::tree::{Tree, TreeValue};
 
 const OF_EVERY_SERVICE: &str = "unlike under Docker, a new replica starts before the old one stops unless it has a volume; \
     a restart or stop deletes files outside of volumes; a closed port that is not declared accepts connections; \
-    programs get no privileges by sudo, no raw sockets, no /.dockerenv and no /etc/mtab";
+    programs get no privileges by sudo, no raw sockets, no /.dockerenv and no /etc/mtab; \
+    a missing working folder belongs to the user";
 
 pub fn note_all(project: &ProjectModel<'_>, findings: &mut ComposeFindings) {
     findings.note_with(Consequence::Information, project.model, "", OF_EVERY_SERVICE);
     for (_, service) in &project.active {
-        if let Some(folder) = service.get("working_dir").filter(|_| service.has("user")) {
-            findings.note_with(Consequence::Information, folder, "", "belongs to the user if the image lacks it");
-        }
         for (_, value) in service.fields_at("environment").iter().filter(|(_, value)| is_rewritten_by_docker(value)) {
             findings.note(value, "stays as it is written, while Docker would shorten the number; put it in quotes");
         }

@@ -221,7 +221,8 @@ pub fn add_image_volumes(AppDraft { app, project, name, .. }: &mut AppDraft<'_>)
     if !has_one_replica(app) || app.has("policy") || is_job(app) || app.has("image_volumes") {
         return Ok(());
     }
-    let (prefix, start) = (project.image_volume_prefix(name), format!("{}-", dashed(name)));
+    let prefix = project.image_volume_prefix(name);
+    let start = format!("{}-", dashed(name));
     let mut sizes = app.empty_map();
     for (key, &size) in project.volume_sizes.range(start.clone()..) {
         let Some(path) = key.strip_prefix(&start) else { break };

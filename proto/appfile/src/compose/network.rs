@@ -29,6 +29,9 @@ pub fn add_names(draft: &mut AppDraft<'_>) -> ComposeResult {
         *hostname = hostname.holding(hostname.text()?.replace('_', "-"));
     }
     if service.read("network_mode", network_mode)? == Some("none") {
+        draft
+            .findings
+            .note(service.require("network_mode")?, "has no egress and no name, but can still call the other services");
         return Ok(());
     }
     draft.findings.without_effect(service, "network_mode", "all services of a project reach each other");

@@ -99,7 +99,8 @@ impl Services {
 /// Returns the app's replica, if it has exactly one, and that has nothing mounted at the path.
 fn only_replica(core: &Core, tenant: &str, app: &str, path: &str) -> Option<(ReplicaId, NodeId)> {
     let view = core.view();
-    let (app, cluster) = (view.find_app(tenant, app)?, view.cluster()?);
+    let app = view.find_app(tenant, app)?;
+    let cluster = view.cluster()?;
     let is_mounted = app.serving().spec.mounts.paths().iter().any(|(_, mounted)| is_within(path, mounted));
     let mut replicas = cluster.replicas_of(app.id).map(|(_, replica)| (replica.id, replica.node));
     replicas.next().filter(|_| !is_mounted && replicas.next().is_none())

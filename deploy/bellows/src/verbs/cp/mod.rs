@@ -79,7 +79,8 @@ pub async fn run(arguments: CpArgs, globals: &Globals) -> Result<(), Failure> {
     match (CopyPath::parse(&arguments.from), CopyPath::parse(&arguments.to)) {
         (CopyPath::Local(from), CopyPath::InReplica { subject, path }) => {
             archive::check_source(&from)?;
-            let (folder, path) = (path.ends_with('/'), without_trailing_slash(&path));
+            let folder = path.ends_with('/');
+            let path = without_trailing_slash(&path);
             // A folder with the destination's name is merged into the destination.
             let (copy, name) = match path.rsplit_once('/').filter(|_| is_contents) {
                 Some((_, "" | "." | "..")) => {

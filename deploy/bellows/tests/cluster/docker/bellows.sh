@@ -14,11 +14,11 @@ restart() { bellows restart "$(project)-$1" --wait >&2; }
 remove_orphans() { up --prune --wait; }
 
 inside() { bellows exec "$(project)-$1" -- sh -c "$2" </dev/null; }
-run_once() { bellows run "$(project)-$1" -- "${@:2}" </dev/null; }
+run_once() { bellows run --keep-entrypoint "$(project)-$1" -- "${@:2}" </dev/null; }
 copy_into() { bellows cp "$1" "$(project)-$2:$3"; }
 copy_from() { bellows cp "$(project)-$1:$2" "$3"; }
 logs() { if (($#)); then bellows logs --all --no-prefix "$(project)-$1"; else bellows project logs --no-prefix; fi; }
-services() { bellows apps -o json | jq -r --arg prefix "$(project)-" '.[] | select(.ready > 0).app | select(startswith($prefix))[$prefix | length:]'; }
+services() { bellows apps -o json | jq -r --arg prefix "$(project)-" '.[] | select(.ready > 0).app | select(startswith($prefix))[$prefix | length:]' | sort; }
 has_exited() { bellows apps -o json | jq -e --arg app "$(project)-$1" '.[] | select(.app == $app).reason.code == "exited"'; }
 # The cluster ends with the test.
 clean_up() { :; }

@@ -37,7 +37,8 @@ fn bellows_shell(project: &BuildProject) -> Command {
 
 fn compare(file: &str) {
     machine(&[&TOOLS[..], &["buildah", "mkfs.ext4"]].concat());
-    let (project, cases) = (BuildProject::new(), read_cases(file));
+    let project = BuildProject::new();
+    let cases = read_cases(file);
     build_base("bellows", &project.path("box"), &|| bellows_shell(&project));
     let outcomes = run_all(&cases, "bellows", &project.path("cases"), &|| bellows_shell(&project));
 
