@@ -123,9 +123,13 @@ struct Destination {
 }
 
 /// An existing directory receives the entry under its own name. Otherwise the last component of `path` becomes the entry's name.
+/// With `DIRECTORY/.`, the entry is merged into the directory.
 fn destination(path: &Path, must_be_directory: bool) -> Result<Destination, CopyError> {
     match fs::metadata(path) {
-        Ok(found) if found.is_dir() => return Ok(Destination { directory: path.to_owned(), name: None }),
+        Ok(found) if found.is_dir() => {
+            let name = path.as_os_str().as_encoded_bytes().ends_with(b"/.").then(|| ".".into());
+            return Ok(Destination { directory: path.to_owned(), name });
+        }
         Ok(_) if must_be_directory => return Err(CopyError::NotADirectory(path.to_owned())),
         Err(_) if must_be_directory => return Err(CopyError::Missing(path.to_owned())),
         _ => {}
@@ -304,6 +308,8 @@ mod tests {
         // Under another name, and then into the existing directory.
         unpack(&dir.path().join("new"), false, 1, owner(), &bytes[..]).expect("unpacked");
         assert_eq!(names(&dir.path().join("new")), ["a", "link", "sub"]);
+        unpack(&dir.path().join("new/sub/."), false, 1, owner(), &bytes[..]).expect("unpacked");
+        assert_eq!(names(&dir.path().join("new/sub")), ["a", "b", "link", "sub"]);
         fs::write(dir.path().join("to/from/c"), "stays").expect("written");
         fs::write(dir.path().join("to/from/a"), "old").expect("written");
         unpack(&dir.path().join("to"), true, 1, owner(), &bytes[..]).expect("unpacked");

@@ -30,10 +30,10 @@ pub fn check_source(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Packs a file or folder into an archive with one top-level entry. That keeps its name unless it gets another.
-pub fn pack(path: &Path, name: Option<PathBuf>, to: ChunkWriter) -> Result<(), Failure> {
-    let name = match name.or_else(|| path.file_name().map(PathBuf::from)) {
-        Some(name) => name,
+/// Packs a file or folder into an archive with one top-level entry of the same name.
+pub fn pack(path: &Path, to: ChunkWriter) -> Result<(), Failure> {
+    let name = match path.file_name() {
+        Some(name) => PathBuf::from(name),
         // `.` and `..` have no name of their own.
         None => {
             fs::canonicalize(path).ok().and_then(|path| Some(path.file_name()?.into())).unwrap_or_else(|| "root".into())

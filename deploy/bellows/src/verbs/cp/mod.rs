@@ -79,20 +79,12 @@ pub async fn run(arguments: CpArgs, globals: &Globals) -> Result<(), Failure> {
     match (CopyPath::parse(&arguments.from), CopyPath::parse(&arguments.to)) {
         (CopyPath::Local(from), CopyPath::InReplica { subject, path }) => {
             archive::check_source(&from)?;
-            let folder = path.ends_with('/');
-            let path = without_trailing_slash(&path);
-            // A folder with the destination's name is merged into the destination.
-            let (copy, name) = match path.rsplit_once('/').filter(|_| is_contents) {
-                Some((_, "" | "." | "..")) => {
-                    return Err(Failure::usage(format!("cannot copy contents to {path}; name a folder below /")));
-                }
-                Some((parent, name)) => {
-                    (Copy { path: without_trailing_slash(parent), into: true, folder: true }, Some(name.into()))
-                }
-                None => (Copy { path, into: true, folder }, None),
+            let copy = match is_contents {
+                true => Copy { path: format!("{}/.", path.trim_end_matches('/')), into: true, folder: false },
+                false => Copy { path: without_trailing_slash(&path), into: true, folder: path.ends_with('/') },
             };
             let (sender, responses) = start(&subject, copy, globals).await?;
-            upload(from, name, sender, responses).await
+            upload(from, sender, responses).await
         }
         (CopyPath::InReplica { subject, path }, CopyPath::Local(to)) => {
             let destination = archive::Destination::new(&to)?;
@@ -144,14 +136,9 @@ async fn start(
     Ok((sender, responses))
 }
 
-async fn upload(
-    from: PathBuf,
-    name: Option<PathBuf>,
-    sender: RequestSender,
-    mut responses: Streaming<CopyResponse>,
-) -> Result<(), Failure> {
+async fn upload(from: PathBuf, sender: RequestSender, mut responses: Streaming<CopyResponse>) -> Result<(), Failure> {
     let writer = ChunkWriter { sender, chunk: Vec::new() };
-    let mut packing = tokio::task::spawn_blocking(move || archive::pack(&from, name, writer));
+    let mut packing = tokio::task::spawn_blocking(move || archive::pack(&from, writer));
     let completed = async {
         while let Some(_empty) = responses.message().await.map_err(|status| connection::failure(&status))? {}
         Ok::<_, Failure>(())

@@ -48,6 +48,9 @@ fn a_volume_is_filled_before_the_first_start_and_outlasts_its_project() {
         assert_eq!(text(&cli.exec("shop-db", &["sh", "-c", script]).stdout), listing);
     }
 
+    cli.json(&["cp", &format!("{source}/sub/."), "shop-db:/data"]);
+    assert_eq!(text(&cli.exec("shop-db", &["busybox", "cat", "/data/.wh.file"]).stdout), "rows");
+
     fs::write(work.path().join("compose.yaml"), COMPOSE).expect("writable");
     let removed =
         cli.command(&["project", "rm", "shop", "--volumes"]).current_dir(&work).output().expect("it was built");
