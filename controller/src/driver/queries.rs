@@ -84,9 +84,14 @@ impl Driver {
         let wanted = row.as_ref().map_or(0, |row| row.wanted);
         // Only an operator can take the rollout further, so the wait is over.
         let awaits_promotion = view.awaits_promotion(app);
-        let code = if awaits_promotion { "awaits_promotion" } else { "not_settled" };
+        let exit = self.core.model().apps.get(&app).and_then(|app| app.stop_cause()).filter(|why| why.code == "exited");
+        let code = match &exit {
+            _ if awaits_promotion => "awaits_promotion",
+            Some(_) if settled == Settled::Yes => "exited",
+            _ => "not_settled",
+        };
         let reason = match &settled {
-            Settled::Yes => None,
+            Settled::Yes => exit.map(|why| why.text),
             Settled::Failed(why) => {
                 return Err(Status::failed_precondition(format!("app \"{name}\" cannot settle: {why}")));
             }

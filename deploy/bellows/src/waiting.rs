@@ -200,7 +200,11 @@ async fn follow_progress(
                     break;
                 }
                 Ok(Some(progress)) if progress.settled => {
-                    if progress.reason.as_ref().is_some_and(|reason| reason.code == "awaits_promotion") {
+                    if progress
+                        .reason
+                        .as_ref()
+                        .is_some_and(|reason| matches!(&*reason.code, "awaits_promotion" | "exited"))
+                    {
                         bar.suspend(|| output::message!("{}: {}", target.app, reason(&progress)));
                     }
                     return Ok(progress);

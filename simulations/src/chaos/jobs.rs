@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellows_core::input::{Request, RunRequest};
 use bellows_core::model::runs::{RunOutcome, RunTrigger};
 use bellows_core::view::settled::Settled;
-use bellows_types::app::{AppKind, BeforeRelease, JobSchedule, JobSpec, Overlap, RunLimits};
+use bellows_types::app::{AppKind, BeforeRelease, DockerRules, JobSchedule, JobSpec, Overlap, RunLimits};
 use bellows_types::{AppId, AppSpec, ExitStatus, Millis, SpecDigest};
 
 use super::client_workload::{RequestTarget, spec_of};
@@ -83,7 +83,10 @@ impl JobWorkload {
             "retrying" => job(RunLimits { retries: 2, deadline: Some(Millis(20_000)) }, None),
             "scheduled" => job(RunLimits::default(), Some(schedule)),
             "seeder" => AppSpec { ports: Vec::new(), like_docker: Some(Box::default()), ..base(1) },
-            "plain" => AppSpec { like_docker: Some(Box::default()), ..base(1) },
+            "plain" => {
+                let rules = DockerRules { only_started: vec!["seeder".to_owned()], ..DockerRules::default() };
+                AppSpec { like_docker: Some(Box::new(rules)), ..base(1) }
+            }
             _ => base(self.random.between(1, 5) as u32),
         };
         spec.release.recreates = name == "recreating";

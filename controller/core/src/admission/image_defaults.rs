@@ -121,7 +121,8 @@ fn add_volumes(
             let app = with_tenant_flag(&spec.tenant, name);
             return Err(Refusal::Conflict(format!(
                 "{path} gets a volume now, but the running replica has files there, which this change would delete. \
-                 To keep them, stop what writes there, run `bellows volume fill {volume} {name}:{path}`, and apply again. \
+                 To keep them, stop its clients, let it write all its data to disk, run `bellows volume fill {volume} {name}:{path}`, \
+                 and apply again; what it writes after that copy is lost. \
                  To drop them, run `bellows rm {app}` first"
             )));
         }

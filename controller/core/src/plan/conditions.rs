@@ -48,10 +48,8 @@ pub fn unmet(view: &ClusterView<'_>, declared: &App) -> Option<String> {
         return Some("all nodes to report to the new leader".to_owned());
     }
     let spec = &declared.current.spec;
-    let is_start_enough = |name| spec.like_docker.as_ref().is_some_and(|rules| rules.only_started.contains(name));
     let unmet = dependencies(view, declared).find_map(|(name, other)| {
-        let problem =
-            other.map_or(Some("was removed"), |other| dependency_problem(view, other, is_start_enough(name)))?;
+        let problem = other.map_or(Some("was removed"), |other| dependency_problem(view, declared, other))?;
         Some(format!("{name}, which {problem}"))
     });
     // The app must not be stopped for a run that cannot start.
@@ -75,7 +73,7 @@ pub fn dependencies<'a>(
 }
 
 /// A service that its policy has scaled to zero counts as ready, because a call wakes it.
-fn dependency_problem(view: &ClusterView<'_>, other: &App, is_start_enough: bool) -> Option<&'static str> {
+fn dependency_problem(view: &ClusterView<'_>, declared: &App, other: &App) -> Option<&'static str> {
     if other.current.spec.job().is_some() {
         return (!other.runs.has_succeeded()).then_some("has not completed");
     }
@@ -85,18 +83,32 @@ fn dependency_problem(view: &ClusterView<'_>, other: &App, is_start_enough: bool
             Some("does not run its newest revision yet")
         }
         _ if other.runs.is_stopped => Some("is stopped"),
-        _ if other.runs.has_exited => {
-            let has_succeeded = other.runs.exit().is_some_and(|ended| ended.exit == ExitStatus::Code(0));
-            (!has_succeeded && !is_start_enough).then_some("has failed")
-        }
+        _ if other.runs.has_exited => has_exited_too_early(declared, other).then_some("has exited"),
         _ if view.is_paused(other) => Some("is stopped for a moment"),
         0 => view.bounds(other).is_none().then_some("is scaled to 0 replicas"),
-        _ if is_start_enough && other.current.spec.like_docker.is_some() => {
+        _ if is_start_enough(declared, other) && other.current.spec.like_docker.is_some() => {
             (!docker::has_started(view, other)).then_some("has not started")
         }
         _ if ready == 0 => Some("is not ready"),
         _ => docker::health(view, other).filter(|health| *health != DockerHealth::Healthy).map(|_| "is not healthy"),
     }
+}
+
+fn is_start_enough(declared: &App, other: &App) -> bool {
+    declared
+        .current
+        .spec
+        .like_docker
+        .as_ref()
+        .is_some_and(|rules| rules.only_started.contains(&other.current.spec.name))
+}
+
+/// Returns whether a dependency has exited without giving what the app waits for. Under Docker, that is its health.
+pub fn has_exited_too_early(declared: &App, other: &App) -> bool {
+    other.runs.exit().is_some_and(|ended| match declared.current.spec.like_docker {
+        Some(_) => !is_start_enough(declared, other),
+        None => ended.exit != ExitStatus::Code(0),
+    })
 }
 
 /// Returns whether no replica of the serving revision may start now.

@@ -8,7 +8,7 @@ use super::runs::propose;
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::runs::RunStep;
 use crate::model::{App, TerminatedReplica};
-use crate::state::replica::{Reachability, Replica, ReplicaRole};
+use crate::state::replica::{Reachability, Replica};
 
 /// Proposes to record an exit after which the service stays stopped. Returns whether there is one.
 ///
@@ -19,21 +19,21 @@ pub fn record_exit(ctx: &mut LeaderContext<'_>, declared: &App) -> bool {
     true
 }
 
-/// Only the newest replica of the serving revision counts. An earlier one may have been a test replica that failed.
-fn unrecorded_exit<'a>(view: &ClusterView<'a>, declared: &App) -> Option<&'a TerminatedReplica> {
-    let serving = declared.serving();
-    serving.spec.like_docker.as_ref()?;
-    let terminated = view.state.apps.get(&declared.id)?.terminated.iter();
-    let newest = terminated.filter(|one| serving.runs_like(one.revision)).max_by_key(|one| one.id)?;
-    let has_successor =
-        view.replicas_of(declared.id).any(|(_, one)| one.id > newest.id && serving.runs_like(one.revision));
-    (newest.why.code == EXITED && !has_successor && declared.is_ended_by(newest)).then_some(newest)
+/// Only the newest replica of a revision counts. An earlier one has been replaced.
+pub fn unrecorded_exit<'a>(view: &ClusterView<'a>, declared: &App) -> Option<&'a TerminatedReplica> {
+    let revisions = [&declared.current, declared.serving()].into_iter();
+    revisions.filter(|revision| revision.spec.like_docker.is_some()).find_map(|revision| {
+        let terminated = view.state.apps.get(&declared.id)?.terminated.iter();
+        let newest = terminated.filter(|one| revision.runs_like(one.revision)).max_by_key(|one| one.id)?;
+        let has_successor =
+            || view.replicas_of(declared.id).any(|(_, one)| one.id > newest.id && revision.runs_like(one.revision));
+        (newest.why.code == EXITED && declared.is_ended_by(newest) && !has_successor()).then_some(newest)
+    })
 }
 
 /// Returns whether a replica that has exited without a restart is replaced like one that has crashed.
 pub fn is_replaced_after_exit(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    let service = view.model.apps.get(&replica.app).filter(|declared| declared.run.is_none());
-    service.is_some_and(|declared| replica.role == ReplicaRole::Trial || declared.wanted > 1)
+    view.model.apps.get(&replica.app).is_some_and(|declared| declared.run.is_none() && declared.wanted > 1)
 }
 
 /// Returns what the app offers now, which a new replica must offer too before it is ready.

@@ -38,6 +38,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     };
     note_pause(ctx, declared);
     let wanted = ctx.view().wanted_trials(declared);
+    let has_exited = super::docker::unrecorded_exit(&ctx.view(), declared).is_some();
     // A node that did not report to this leader yet may run the trial.
     let unknown_nodes = ctx.view().may_miss_replicas();
     let Some(status) = ctx.state.apps.get_mut(&app) else {
@@ -48,7 +49,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     let has_room = status.trial.replaces_one;
     // Missing good replicas come first, except in the room that was made for the trial.
     let good_missing = status.unplaced.as_ref().is_some_and(|unplaced| !unplaced.trial);
-    if running + waiting < wanted && !good_missing && !unknown_nodes {
+    if running + waiting < wanted && !good_missing && !unknown_nodes && !has_exited {
         let missing = wanted - running - waiting;
         let placed = start_replicas(ctx, app, missing, StartReason::Trial);
         report_unplaced(ctx, app, missing - placed, StartReason::Trial);

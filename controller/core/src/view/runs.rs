@@ -10,7 +10,7 @@ use super::settled::Settled;
 use crate::input::Lifecycle;
 use crate::model::runs::{RunOutcome, RunRecord};
 use crate::model::{App, with_tenant_flag};
-use crate::plan::conditions::{dependencies, unmet};
+use crate::plan::conditions::{dependencies, has_exited_too_early, unmet};
 use crate::plan::runs::{RunNeed, attempt_of, next_need};
 
 const MAX_EXPLAINED_RUNS: usize = 5;
@@ -166,7 +166,14 @@ impl<'a> View<'a> {
 
     pub(super) fn unsettled_run(&self, declared: &'a App) -> Option<Settled> {
         let text = self.awaits_run(declared).then(|| self.run_reason(declared))??.text;
-        Some(if self.blocking_run(declared).is_some() { Settled::Failed(text) } else { Settled::NotYet(text) })
+        let mut others =
+            self.cluster().into_iter().flat_map(|cluster| dependencies(&cluster, declared).collect::<Vec<_>>());
+        let is_in_vain = others.any(|(_, other)| other.is_some_and(|other| has_exited_too_early(declared, other)));
+        Some(if self.blocking_run(declared).is_some() || is_in_vain {
+            Settled::Failed(text)
+        } else {
+            Settled::NotYet(text)
+        })
     }
 
     pub(super) fn explain_runs(&self, declared: &'a App) -> Option<Answer> {

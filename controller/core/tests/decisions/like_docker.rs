@@ -102,6 +102,48 @@ fn a_service_that_has_exited_stays_stopped_until_it_is_started_or_changed() {
 }
 
 #[test]
+fn a_new_revision_that_exits_runs_once_and_the_old_replica_stays() {
+    let (mut cluster, node) = cluster();
+    deploy(&mut cluster, apply(service("seed")));
+    let old = cluster.running(cluster.app("seed"));
+    cluster.accept(apply(changed(service("seed"))));
+    cluster.run(Millis(1_000));
+    let new = *cluster.running(cluster.app("seed")).last().expect("a test replica");
+    let now = cluster.now;
+    cluster.agents.get_mut(&node).expect("an agent").end(now, new, ExitStatus::Code(0), EXITED, "it has exited");
+    cluster.run(A_WHILE);
+    assert_eq!(cluster.running(cluster.app("seed")), old);
+    assert!(matches!(settled(&cluster, "seed"), Settled::Failed(why) if why.contains("has exited")));
+
+    exit(&mut cluster, node, "seed", 0);
+    cluster.run(A_WHILE);
+    assert_eq!((running(&cluster, "seed"), settled(&cluster, "seed")), (0, Settled::Yes));
+}
+
+#[test]
+fn a_change_of_a_stopped_service_starts_only_the_new_program() {
+    let (mut cluster, _) = cluster();
+    deploy(&mut cluster, apply(service("seed")));
+    deploy(&mut cluster, set_stopped("seed", true));
+    cluster.accept(apply(changed(service("seed"))));
+    cluster.run(Millis(1_000));
+    assert_eq!(running(&cluster, "seed"), 1);
+}
+
+#[test]
+fn a_service_that_exits_never_becomes_healthy() {
+    let (mut cluster, node) = cluster();
+    deploy(&mut cluster, apply(service("db")));
+    exit(&mut cluster, node, "db", 0);
+    cluster.run(A_WHILE);
+    let mut web = service("web");
+    web.release.depends_on = vec!["db".to_owned()];
+    deploy(&mut cluster, apply(web));
+    assert!(matches!(settled(&cluster, "web"), Settled::Failed(why) if why.contains("db, which has exited")));
+    assert_eq!(running(&cluster, "web"), 0);
+}
+
+#[test]
 fn a_stopped_app_stays_stopped_under_a_new_leader_and_is_started_by_apply() {
     let (mut cluster, _) = cluster();
     deploy(&mut cluster, apply(app("web", 3)));

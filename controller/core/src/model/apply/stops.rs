@@ -5,8 +5,9 @@ use bellows_types::AppId;
 use super::Application;
 use crate::effect::EventKind;
 use crate::model::command::Outcome;
+use crate::model::rollout::RolloutPhase;
 use crate::model::runs::{RunOutcome, RunResult, RunTrigger};
-use crate::model::{App, TerminatedReplica};
+use crate::model::{App, Revision, TerminatedReplica};
 
 impl Application<'_> {
     /// Ignored if the app has got another program meanwhile.
@@ -15,11 +16,19 @@ impl Application<'_> {
         if !app.is_ended_by(ended) {
             return;
         }
-        // A newer revision that was being tested or waited takes over. The finished program must not be its fallback.
-        app.runs.has_exited = !app.is_on_trial();
-        app.runs.last_exit = Some(Box::new(ended.clone()));
-        app.last_good = None;
-        app.rollout = Default::default();
+        let is_test = app.is_on_trial() && app.current.runs_like(ended.revision);
+        app.runs.last_exit =
+            app.runs.last_exit.take().into_iter().chain([Box::new(ended.clone())]).max_by_key(|one| one.id);
+        if is_test {
+            // It must not run again, and may be a broken server. So the old replica stays for as long as it runs.
+            let why = format!("its replica has exited ({}), and is not restarted", ended.exit);
+            app.rollout = RolloutPhase::Stopped(why);
+        } else {
+            // The finished program must not be the fallback of a newer revision, which takes over unless it has exited too.
+            app.runs.has_exited = app.has_newest_exited();
+            app.last_good = None;
+            app.rollout = RolloutPhase::Testing;
+        }
         let text = format!("replica {} has exited ({}), and is not restarted", ended.id, ended.exit);
         self.audit(EventKind::Scaled, Some(id), None, "exited", text);
     }
@@ -80,13 +89,22 @@ impl Application<'_> {
 }
 
 impl App {
-    /// Returns whether this exit is news, and leaves the service without a replica.
+    /// Returns whether this exit is news, and leaves a revision without a replica.
     pub fn is_ended_by(&self, ended: &TerminatedReplica) -> bool {
-        let serving = self.serving();
-        serving.spec.like_docker.is_some()
-            && self.wanted <= 1
-            && (serving.runs_since..=serving.number).contains(&ended.revision)
-            && self.runs.last_exit.as_ref().is_none_or(|last| last.id < ended.id)
+        let has_run = |revision: &Revision| {
+            revision.spec.like_docker.is_some() && (revision.runs_since..=revision.number).contains(&ended.revision)
+        };
+        let is_latest = self.runs.last_exit.as_ref().is_none_or(|last| last.id < ended.id);
+        let has_outlived_test = self.is_on_trial() && self.has_newest_exited();
+        self.wanted <= 1
+            && match has_run(&self.current) {
+                true => is_latest,
+                false => has_run(self.serving()) && (is_latest || has_outlived_test),
+            }
+    }
+
+    fn has_newest_exited(&self) -> bool {
+        self.runs.last_exit.as_ref().is_some_and(|last| last.revision >= self.current.runs_since)
     }
 
     /// Makes a service wait for `depends_on` as at its first start. That would repeat a migration, and let the previous
