@@ -75,6 +75,9 @@ pub enum Request {
         tenant: String,
         name: String,
         is_stopped: bool,
+        /// Of the serving revision.
+        #[serde(default)]
+        image: ImageFacts,
     },
     SetMetric(MetricUpdate),
     SetRebalancing(bool),

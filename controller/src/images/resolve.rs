@@ -101,7 +101,7 @@ impl ImageService {
         Ok(ImageOfApp { facts: self.facts(&digest).await, digest, notice })
     }
 
-    async fn facts(&self, digest: &str) -> Option<ImageFacts> {
+    pub(crate) async fn facts(&self, digest: &str) -> Option<ImageFacts> {
         let Ok(digest) = parse_digest(digest) else { return Some(ImageFacts::default()) };
         let read =
             || self.on_disk(move |store| store.read_metadata("config", &store.manifest_blobs(&digest)?[1].digest));

@@ -3,8 +3,8 @@
 //! None of this replaces a replica by itself. A service that was deployed without it keeps its spec until its program changes.
 
 use bellows_types::app::docker::MAX_LISTED_PORTS;
-use bellows_types::app::mounts::is_within;
-use bellows_types::app::{CheckAction, HealthCheck, ReplicaLimits};
+use bellows_types::app::mounts::{VolumeMount, is_within};
+use bellows_types::app::{CheckAction, HealthCheck, ReplicaLimits, Scale};
 use bellows_types::capability::LIKE_DOCKER;
 use bellows_types::shell::shell_word;
 use bellows_types::{AppSpec, Millis, feature_level};
@@ -28,7 +28,10 @@ const MAX_NOTICES: usize = 8;
 pub(super) fn complete(view: &ClusterView<'_>, spec: &mut AppSpec, image: &ImageFacts) -> Result<Vec<String>, Refusal> {
     let app = view.model.app_named(spec);
     let rules = spec.like_docker.take();
-    let is_deployed_without = app.is_some_and(|app| app.active_specs().any(|stored| stored.runs_same(spec)));
+    // An operator who has filled one of the volumes wants the change.
+    let is_filled = unmounted(spec, image).flat_map(|folder| &folder.volume).any(|volume| exists(view, spec, volume));
+    let is_deployed_without =
+        !is_filled && app.is_some_and(|app| app.active_specs().any(|stored| stored.runs_same(spec)));
     let mut notices = Vec::new();
     if !is_deployed_without {
         spec.like_docker = rules;
@@ -39,11 +42,14 @@ pub(super) fn complete(view: &ClusterView<'_>, spec: &mut AppSpec, image: &Image
 
     let lost = unmounted(spec, image).filter(|_| spec.job().is_none()).take(MAX_NOTICES);
     notices.extend(lost.map(|folder| match &folder.volume {
-        Some(_) => format!(
-            "the image keeps data in {:?}, which gets a volume only with the next change; `apply` then says how to save the files",
-            folder.path
+        Some(volume) => format!(
+            "the image keeps data in {:?}, which has no volume yet and is lost with the replica. {}",
+            folder.path,
+            saving_advice(spec, volume)
         ),
-        None => format!("the image keeps data in {:?}, which is lost with each replica: add it to `volumes`", folder.path),
+        None => {
+            format!("the image keeps data in {:?}, which is lost with each replica: add it to `volumes`", folder.path)
+        }
     }));
     Ok(notices)
 }
@@ -113,24 +119,49 @@ fn add_volumes(
         else {
             return Ok(());
         };
-        let is_new = !view.model.volumes.contains_key(&object_key(&spec.tenant, &volume.name));
-        if is_new && !folder.is_empty && app.is_some_and(|app| has_unsaved_files(view, app, &folder.path)) {
-            let path = shell_word(&folder.path);
-            let name = &spec.name;
-            let volume = with_tenant_flag(&spec.tenant, &volume.name);
-            let app = with_tenant_flag(&spec.tenant, name);
+        if !exists(view, spec, volume) && app.is_some_and(|app| has_unsaved_files(view, app, folder)) {
             return Err(Refusal::Conflict(format!(
-                "{path} gets a volume now, but the running replica has files there, which this change would delete. \
-                 To keep them, stop its clients, let it write all its data to disk, run `bellows volume fill {volume} {name}:{path}`, \
-                 and apply again; what it writes after that copy is lost. \
-                 To drop them, run `bellows rm {app}` first"
+                "{:?} gets a volume now, but the running replica has files there, which this change would delete. {}. \
+                 To drop them, run `bellows rm {}` first",
+                folder.path,
+                saving_advice(spec, volume),
+                with_tenant_flag(&spec.tenant, &spec.name),
             )));
         }
         spec.mounts.volumes.push(volume.clone());
     }
 }
 
-fn has_unsaved_files(view: &ClusterView<'_>, app: &App, path: &str) -> bool {
-    let is_mounted = app.serving().spec.mounts.paths().iter().any(|(_, mounted)| is_within(path, mounted));
-    !is_mounted && (view.may_miss_replicas() || view.replicas_of(app.id).next().is_some())
+/// Refuses to stop a single replica that was deployed without a volume for its data. Docker keeps the files at a stop.
+pub(super) fn check_stop(view: &ClusterView<'_>, app: &App, image: &ImageFacts) -> Result<(), Refusal> {
+    let spec = &app.serving().spec;
+    let is_single = spec.scale == Scale::Fixed { replicas: 1 } && app.stop_cause().is_none();
+    let Some(folder) = unmounted(spec, image).find(|folder| is_single && has_unsaved_files(view, app, folder)) else {
+        return Ok(());
+    };
+    let name = with_tenant_flag(&spec.tenant, &spec.name);
+    Err(Refusal::Conflict(format!(
+        "app {} has files in {:?}, which has no volume, and a stop would delete them. Apply its Compose file, which says how to \
+         keep them; to drop them, run `bellows scale {name} 0` first",
+        spec.name, folder.path,
+    )))
+}
+
+fn exists(view: &ClusterView<'_>, spec: &AppSpec, volume: &VolumeMount) -> bool {
+    view.model.volumes.contains_key(&object_key(&spec.tenant, &volume.name))
+}
+
+fn has_unsaved_files(view: &ClusterView<'_>, app: &App, folder: &DataFolder) -> bool {
+    let is_mounted = app.serving().spec.mounts.paths().iter().any(|(_, mounted)| is_within(&folder.path, mounted));
+    !folder.is_empty && !is_mounted && (view.may_miss_replicas() || view.replicas_of(app.id).next().is_some())
+}
+
+fn saving_advice(spec: &AppSpec, volume: &VolumeMount) -> String {
+    format!(
+        "To keep the files, stop the service's clients, let it write all its data to disk, run \
+         `bellows volume fill {} {}:{}`, and apply again; what it writes after that copy is lost",
+        with_tenant_flag(&spec.tenant, &volume.name),
+        spec.name,
+        shell_word(&volume.path),
+    )
 }

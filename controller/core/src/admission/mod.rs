@@ -117,7 +117,9 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
             Change::ScaleApp { tenant, name, replicas, expected }.into()
         }
         Request::OverrideScale(request) => Change::OverrideScale(request).into(),
-        Request::SetStopped { tenant, name, is_stopped } => runs::set_stopped(ctx, &tenant, &name, is_stopped)?,
+        Request::SetStopped { tenant, name, is_stopped: stop, image } => {
+            runs::set_stopped(ctx, &tenant, &name, stop, &image)?
+        }
         Request::SetMetric(update) => Change::SetMetric(update).into(),
         Request::Remove { tenant, name, expected } => Change::RemoveApp { tenant, name, expected }.into(),
         Request::SetNodeState { node, state } => {

@@ -8,7 +8,9 @@ use bellows_types::{AppId, AppSpec, Bytes, NodeId};
 use super::AdmittedApp;
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
-use crate::model::object_key;
+use crate::model::volumes::key_in_command;
+use crate::model::volumes::volume_keys;
+use crate::model::{object_key, split_key};
 
 const MAX_LISTED_VOLUMES: usize = 20;
 
@@ -16,6 +18,9 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
     let in_projects = || specs.iter().filter(|spec| spec.names.project.is_some());
     let named = in_projects().filter_map(|spec| view.model.app_named(spec)).map(|app| app.id);
     let mentioned: BTreeSet<AppId> = named.chain(removed.iter().copied()).collect();
+    let keys = view.model.volumes.keys().filter(|_| in_projects().next().is_some());
+    let by_words: BTreeMap<_, _> = keys.map(|key| (with_single_dashes(key), key)).collect();
+    let wanted: BTreeSet<String> = in_projects().flat_map(|spec| volume_keys(spec)).collect();
     in_projects().try_for_each(|spec| {
         let problem = match view.model.app_named(spec) {
             Some(app) => replaced_volume(&app.current.spec, spec),
@@ -26,8 +31,31 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
                 own.find_map(|old| replaced_volume(old, spec))
             }),
         };
-        problem.map_or(Ok(()), |problem| Err(Refusal::Conflict(problem).of_app(spec, specs.len())))
+        let misspelled = || {
+            let mut new = volume_keys(spec).filter(|key| !view.model.volumes.contains_key(key));
+            new.find_map(|key| {
+                let similar = by_words.get(&with_single_dashes(&key)).filter(|similar| !wanted.contains(**similar))?;
+                let is_left = view.volume_users(similar).all(|user| mentioned.contains(&user.id));
+                is_left.then(|| describe_misspelling(&key, similar))
+            })
+        };
+        problem.or_else(misspelled).map_or(Ok(()), |problem| Err(Refusal::Conflict(problem).of_app(spec, specs.len())))
     })
+}
+
+/// Names that differ only in their dashes are easily mixed up, as when a volume is filled before the first start.
+fn with_single_dashes(key: &str) -> String {
+    key.replace("--", "-")
+}
+
+fn describe_misspelling(new: &str, unused: &str) -> String {
+    format!(
+        "it would get the empty volume {}, while the data of volume {name} would not be used. To use that data, mount a \
+         volume that is declared with `name: {name}`; otherwise remove it with `bellows volume rm {}`",
+        split_key(new).1,
+        key_in_command(unused),
+        name = split_key(unused).1,
+    )
 }
 
 /// Finds an app that the request leaves running, and that writes to the same volume at the same path.

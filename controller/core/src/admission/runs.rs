@@ -11,7 +11,7 @@ use crate::model::command::{Change, Outcome, Refusal};
 use crate::model::runs::{RunChange, RunOutcome, RunResult, RunStep, RunTrigger};
 use crate::model::{App, Model, Revision};
 use crate::plan::runs::new_run;
-use crate::request::RunRequest;
+use crate::request::{ImageFacts, RunRequest};
 
 /// Uses the newest revision and waits for no dependency, so that an operator can repair what a release is waiting for.
 pub(super) fn start(ctx: &AdmissionContext<'_>, request: &RunRequest) -> Result<AdmittedRequest, Refusal> {
@@ -120,8 +120,12 @@ pub(super) fn set_stopped(
     tenant: &str,
     name: &str,
     is_stopped: bool,
+    image: &ImageFacts,
 ) -> Result<AdmittedRequest, Refusal> {
     require_feature_level(&ctx.view, feature_level::ROLLOUTS)?;
-    let subject = ctx.view.model.find_app(tenant, name)?.id;
-    Ok(Change::Run(Box::new(RunChange { subject, step: RunStep::SetStopped(is_stopped) })).into())
+    let app = ctx.view.model.find_app(tenant, name)?;
+    if is_stopped {
+        super::image_defaults::check_stop(&ctx.view, app, image)?;
+    }
+    Ok(Change::Run(Box::new(RunChange { subject: app.id, step: RunStep::SetStopped(is_stopped) })).into())
 }

@@ -36,7 +36,12 @@ fn deploy(cluster: &mut TestCluster, request: Request) {
 }
 
 fn set_stopped(name: &str, is_stopped: bool) -> Request {
-    Request::SetStopped { tenant: "default".to_owned(), name: name.to_owned(), is_stopped }
+    Request::SetStopped {
+        tenant: "default".to_owned(),
+        name: name.to_owned(),
+        is_stopped,
+        image: ImageFacts::default(),
+    }
 }
 
 fn running(cluster: &TestCluster, name: &str) -> usize {
@@ -202,6 +207,17 @@ fn a_deployed_service_gets_the_rules_and_its_volume_only_with_a_change_that_lose
     );
     assert_eq!(stored(&cluster, "db"), before);
 
+    let Request::Apply { mut apps, .. } = with_image(service("db"), false) else { panic!("it applies") };
+    let stop = Request::SetStopped {
+        tenant: "default".to_owned(),
+        name: "db".to_owned(),
+        is_stopped: true,
+        image: apps.remove(0).image,
+    };
+    assert!(
+        matches!(cluster.request(stop), Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains("a stop would delete"))
+    );
+
     cluster.accept(with_image(changed(service("db")), true));
     let after = stored(&cluster, "db");
     assert_eq!(after.mounts.volumes[0].path, "/data");
@@ -220,4 +236,28 @@ fn a_node_takes_more_than_ten_services_for_each_core() {
     };
     deploy(&mut cluster, Request::apply((0..60).map(without_cpu)));
     assert!((0..60).all(|number| running(&cluster, &format!("s{number}")) == 1));
+}
+
+#[test]
+fn a_service_does_not_start_empty_beside_its_data_under_a_similar_name() {
+    let with_volume = |name: &str| {
+        let mut spec = service("db");
+        spec.names.project = Some("shop".to_owned());
+        let volume = VolumeMount {
+            name: name.to_owned(),
+            path: "/data".to_owned(),
+            size_bytes: 1 << 30,
+            ..VolumeMount::default()
+        };
+        spec.mounts.volumes.push(volume);
+        apply(spec)
+    };
+    let (mut cluster, _) = cluster();
+    deploy(&mut cluster, with_volume("shop-db-data"));
+    let refused = cluster.request(with_volume("shop--db-data"));
+    assert!(
+        matches!(&refused, Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains("`name: shop-db-data`")),
+        "{refused:?}"
+    );
+    cluster.accept(with_volume("shop--other-data"));
 }

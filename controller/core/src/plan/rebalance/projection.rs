@@ -294,8 +294,11 @@ fn has_jobs(status: &AppStatus) -> bool {
     scaling.is_some_and(|scaling| scaling.reading.required(0) > 0 || scaling.lacks_metric())
 }
 
+/// Returns whether a move would leave its data behind.
 fn keeps_data_on_node(declared: &App) -> bool {
-    declared.has_volumes() || declared.serving().spec.mounts.has_writable_host_folder()
+    let spec = &declared.serving().spec;
+    // Under Docker, a service neither loses its files nor runs twice without a change.
+    declared.has_volumes() || spec.mounts.has_writable_host_folder() || spec.like_docker.is_some()
 }
 
 /// Returns whether a replica is idle, or will be soon after it has been parked. Under load, a server is idle only then.

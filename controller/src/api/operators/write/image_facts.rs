@@ -44,6 +44,17 @@ pub(super) fn add_image_facts(
 }
 
 impl Services {
+    /// Returns the facts of the image that an app runs, and which of its folders are empty.
+    pub(super) async fn facts_of_running(&self, by: &ApiCall, app: (String, String)) -> Result<ImageFacts, Status> {
+        let spec = *self.find_app(app).await?.serving().spec.clone();
+        let mut image = self.images.facts(&spec.image_digest).await.unwrap_or_default();
+        // Only folders with a new volume are examined, and no volume has such a name.
+        name_volumes(&mut image, &ImageVolumes::default());
+        let mut apps = [AppRequest { image, ..spec.into() }];
+        self.find_empty_folders(by, &mut apps).await?;
+        Ok(std::mem::take(&mut apps[0].image))
+    }
+
     /// Marks the folders that get a new volume, and in which the running replica has no files.
     pub(super) async fn find_empty_folders(&self, by: &ApiCall, apps: &mut [AppRequest]) -> Result<(), Status> {
         let mut wanted = Vec::new();

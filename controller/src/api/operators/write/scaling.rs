@@ -26,7 +26,7 @@ fn scale_request(by: &ApiCall, message: ScaleRequest) -> Result<Request, Status>
     });
     let (tenant, name) = by.app(message.tenant, message.app)?;
     if let Some(is_stopped) = message.stopped {
-        return Ok(Request::SetStopped { tenant, name, is_stopped });
+        return Ok(Request::SetStopped { tenant, name, is_stopped, image: Default::default() });
     }
     let expected = message.expected_generation.map(Generation);
     let replicas_for = match (message.for_ms, message.resume) {
@@ -50,7 +50,12 @@ pub(crate) fn metric_request(by: &ApiCall, message: SetMetricRequest) -> Result<
 
 impl Services {
     pub(crate) async fn scale(&self, by: &ApiCall, message: ScaleRequest) -> Result<AppChanged, Status> {
-        app_changed(self.request(by, &message.idempotency_key.clone(), scale_request(by, message)?).await?)
+        let key = message.idempotency_key.clone();
+        let mut request = scale_request(by, message)?;
+        if let Request::SetStopped { tenant, name, is_stopped: true, image } = &mut request {
+            *image = self.facts_of_running(by, (tenant.clone(), name.clone())).await?;
+        }
+        app_changed(self.request(by, &key, request).await?)
     }
 
     pub(crate) async fn rebalance(&self, by: &ApiCall, request: RebalanceRequest) -> Result<RebalanceResponse, Status> {
