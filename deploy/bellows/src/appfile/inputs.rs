@@ -153,19 +153,19 @@ pub fn current_project(globals: &Globals) -> Result<String, Failure> {
     })
 }
 
-/// Returns the external volumes of a project, if its Compose file is in the current folder.
-pub fn external_volumes(project: &str, globals: &Globals) -> Result<Vec<String>, Failure> {
+/// Translates the Compose file of the current folder, if there is one, under this name.
+pub fn project_in_folder(project: &str, globals: &Globals) -> Result<Option<ComposeProject>, Failure> {
     let flags = ComposeFlags { project_name: Some(project.to_owned()), ..ComposeFlags::default() };
     let options = flags.options(globals)?;
     if compose::files_in(Path::new("."), &options).is_empty() {
-        return Ok(Vec::new());
+        return Ok(None);
     }
     let translated = compose::translate(&files_of_project(&[".".into()], &options)?, &options).map_err(|problems| {
         Failure::usage("cannot tell from this folder's Compose file which volumes are external; nothing was changed")
             .problems(problems)
             .hint("leave out --volumes, and use `bellows volume rm`")
     })?;
-    Ok(translated.external_volumes)
+    Ok(Some(translated))
 }
 
 fn files_of_project(paths: &[PathBuf], options: &ComposeOptions) -> Result<Vec<ComposeFile>, Failure> {

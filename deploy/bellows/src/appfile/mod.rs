@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use bellows_appfile::{DeclaredApp, parse_declared};
 
 pub use self::inputs::{
-    ComposeFlags, ProjectExtras, current_project, external_volumes, load_all, load_project, note_text,
+    ComposeFlags, ProjectExtras, current_project, load_all, load_project, note_text, project_in_folder,
 };
 use crate::failure::{Failure, Problem};
 

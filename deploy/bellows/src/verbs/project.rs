@@ -5,9 +5,11 @@ use std::time::Instant;
 
 use bellows_appfile::compose::stored_project_name;
 use bellows_proto::operator::{
-    AppChanged, ListAppsRequest, ObjectRequest, RemoveAppRequest, ScaleRequest, TenantRequest,
+    AppChanged, ListAppsRequest, ObjectRequest, RemoveAppRequest, ScaleRequest, TenantRequest, Volume,
 };
 use bellows_proto::types::AppSpec;
+use bellows_proto::types::app_spec::Kind;
+use bellows_types::app::names::dashed;
 use bellows_types::capability::LIKE_DOCKER;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -48,7 +50,7 @@ pub enum ProjectCommand {
     Rm {
         #[command(flatten)]
         project: ProjectName,
-        /// Also delete the project's own volumes that its apps use, with their data
+        /// Also delete the project's own volumes, with their data
         #[arg(long)]
         volumes: bool,
         #[command(flatten)]
@@ -88,6 +90,8 @@ enum AppChange {
 struct DeployedProject<'g> {
     name: String,
     apps: Vec<AppSpec>,
+    /// The names of the other projects.
+    others: BTreeSet<String>,
     connection: Connection,
     globals: &'g Globals,
     started: Instant,
@@ -97,22 +101,36 @@ pub async fn run(command: ProjectCommand, globals: &Globals) -> Result<(), Failu
     let until = |TimeLimit { timeout }| WaitFlags { wait: true, timeout };
     match command {
         ProjectCommand::Stop { project, limit } => {
-            let mut project = DeployedProject::find(project, globals).await?;
+            let mut project = DeployedProject::with_apps(project, globals).await?;
             LeaderCapabilities::fetch(&mut project.connection).await?.require(LIKE_DOCKER, "stopping a project")?;
             project.change_all(AppChange::Stop, &until(limit)).await?;
             project.report("stopped")
         }
         ProjectCommand::Start { project, waiting } => {
-            let mut project = DeployedProject::find(project, globals).await?;
+            let mut project = DeployedProject::with_apps(project, globals).await?;
             LeaderCapabilities::fetch(&mut project.connection).await?.require(LIKE_DOCKER, "starting a project")?;
             project.change_all(AppChange::Start, &waiting).await?;
+            let runs_once = |app: &&AppSpec| matches!(&app.kind, Some(Kind::Job(job)) if job.schedule.is_none());
+            for job in project.apps.iter().filter(runs_once).filter(|_| !globals.json()) {
+                output::message!(
+                    "note: a job that has finished is not repeated; `bellows run {}` runs it again",
+                    job.name
+                );
+            }
             project.report("started")
         }
         ProjectCommand::Rm { project, volumes, limit } => {
-            DeployedProject::find(project, globals).await?.remove(volumes, &until(limit)).await
+            let is_named = project.name.is_some();
+            let mut project = DeployedProject::find(project, globals).await?;
+            let found = project.volumes(volumes).await?;
+            // In its folder, removing a project twice is no mistake.
+            if is_named && project.apps.is_empty() && found.is_empty() {
+                return Err(project.not_found());
+            }
+            project.remove(found, &until(limit)).await
         }
         ProjectCommand::Logs { project, flags } => {
-            let DeployedProject { apps, connection, .. } = DeployedProject::find(project, globals).await?;
+            let DeployedProject { apps, connection, .. } = DeployedProject::with_apps(project, globals).await?;
             logs::of_apps(connection, apps.into_iter().map(|app| app.name).collect(), flags, globals).await
         }
     }
@@ -127,15 +145,21 @@ impl<'g> DeployedProject<'g> {
         let of_tenant = listed.into_iter().filter(|app| app.tenant == globals.tenant && !app.removing);
         let specs = of_tenant.filter_map(|app| app.spec).filter(|spec| !spec.project.is_empty());
         let (apps, others): (Vec<_>, Vec<_>) = specs.partition(|spec| spec.project == name);
-        if apps.is_empty() {
-            let known = Vec::from_iter(others.iter().map(|spec| &*spec.project).collect::<BTreeSet<_>>());
-            let hint = match known.is_empty() {
-                true => "`bellows volume ls` shows the volumes that removed projects have left".to_owned(),
-                false => format!("the projects are: {}", known.join(", ")),
-            };
-            return Err(Failure::not_found(format!("tenant {} has no project \"{name}\"", globals.tenant)).hint(hint));
-        }
-        Ok(Self { name, apps, connection, globals, started: Instant::now() })
+        let others = others.into_iter().map(|spec| spec.project).collect();
+        Ok(Self { name, apps, others, connection, globals, started: Instant::now() })
+    }
+
+    async fn with_apps(project: ProjectName, globals: &'g Globals) -> Result<Self, Failure> {
+        let project = Self::find(project, globals).await?;
+        if project.apps.is_empty() { Err(project.not_found()) } else { Ok(project) }
+    }
+
+    fn not_found(&self) -> Failure {
+        let hint = match Vec::from_iter(self.others.iter().map(String::as_str)).join(", ") {
+            others if others.is_empty() => "`bellows apply` creates it".to_owned(),
+            others => format!("the projects are: {others}"),
+        };
+        Failure::not_found(format!("tenant {} has no project \"{}\"", self.globals.tenant, self.name)).hint(hint)
     }
 
     /// An app is stopped only when those that depend on it have stopped, because they may still save their work there.
@@ -173,22 +197,22 @@ impl<'g> DeployedProject<'g> {
         output::result(self.globals, &json!({ "project": self.name, "apps": self.names() }), &text)
     }
 
-    async fn remove(mut self, with_volumes: bool, waiting: &WaitFlags) -> Result<(), Failure> {
-        let mounts = self.apps.iter().flat_map(|app| &app.mounts).flat_map(|mounts| &mounts.volumes);
-        let used: BTreeSet<String> = mounts.map(|volume| volume.name.clone()).collect();
-        let deletable = if with_volumes { self.own_volumes(&used).await? } else { BTreeSet::new() };
+    async fn remove(mut self, volumes: BTreeMap<String, bool>, waiting: &WaitFlags) -> Result<(), Failure> {
+        let (deleted, kept): (Vec<&str>, Vec<&str>) =
+            volumes.keys().map(String::as_str).partition(|name| volumes[*name]);
         self.change_all(AppChange::Remove, waiting).await?;
-        for name in &deletable {
-            let request = ObjectRequest { tenant: self.globals.tenant.clone(), name: name.clone() };
+        for name in &deleted {
+            let request = ObjectRequest { tenant: self.globals.tenant.clone(), name: (*name).to_owned() };
             let removed = self.connection.call(async |client| client.remove_volume(request.clone()).await).await;
             removed.map_err(|failure| {
                 failure.hint("the apps are removed; `bellows volume ls` shows the volumes that are left")
             })?;
         }
 
-        let (deleted, kept): (Vec<&str>, Vec<&str>) =
-            used.iter().map(String::as_str).partition(|name| deletable.contains(*name));
-        let mut text = format!("project {} removed: {}", self.name, self.names().join(", "));
+        let mut text = match self.apps.is_empty() {
+            true => format!("project {} has no apps", self.name),
+            false => format!("project {} removed: {}", self.name, self.names().join(", ")),
+        };
         if !deleted.is_empty() {
             text += &format!("\nvolumes deleted: {}", deleted.join(", "));
         }
@@ -199,19 +223,28 @@ impl<'g> DeployedProject<'g> {
         output::result(self.globals, &view, &text)
     }
 
-    /// Returns the volumes that are named after the project, that no other app uses, and that are not external.
-    async fn own_volumes(&mut self, used: &BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
+    /// Returns the project's volumes, each with whether to delete it. External volumes and those of other apps always stay.
+    async fn volumes(&mut self, deletes: bool) -> Result<BTreeMap<String, bool>, Failure> {
         let request = TenantRequest { tenant: self.globals.tenant.clone() };
         let volumes = self.connection.call(async |client| client.list_volumes(request.clone()).await).await?.volumes;
-        let prefix = format!("{}-", self.name.replace('_', "-"));
+        let file = deletes.then(|| appfile::project_in_folder(&self.name, self.globals)).transpose()?.flatten();
+        let specs = self.apps.iter().chain(file.iter().flat_map(|file| &file.apps).map(|app| &app.spec));
+        let mounts = specs.flat_map(|app| &app.mounts).flat_map(|mounts| &mounts.volumes);
+        let mounted: BTreeSet<&str> = mounts.map(|volume| &*volume.name).collect();
         let apps = BTreeSet::from_iter(self.names());
-        let external = appfile::external_volumes(&self.name, self.globals)?;
-        let own = volumes.into_iter().filter(|volume| !external.contains(&volume.name)).filter(|volume| {
-            used.contains(&volume.name)
-                && volume.name.starts_with(&prefix)
-                && volume.apps.iter().all(|app| apps.contains(&**app))
-        });
-        Ok(own.map(|volume| volume.name).collect())
+        let prefix = format!("{}-", dashed(&self.name));
+
+        let mut found = BTreeMap::new();
+        for Volume { name, apps: users, .. } in volumes {
+            // Only a project's volumes have two dashes after its name.
+            let rest = name.strip_prefix(&prefix);
+            if mounted.contains(&*name) || rest.is_some_and(|rest| rest.starts_with('-')) {
+                let is_external = file.as_ref().is_some_and(|file| file.external_volumes.contains(&name));
+                let is_own = rest.is_some() && !is_external && users.iter().all(|app| apps.contains(&**app));
+                found.insert(name, deletes && is_own);
+            }
+        }
+        Ok(found)
     }
 }
 

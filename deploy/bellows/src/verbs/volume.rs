@@ -48,7 +48,7 @@ pub enum VolumeCommand {
 
 JSON: as `bellows volume ls`, with notice for a warning")]
     Fill {
-        /// The volume
+        /// The volume. In the Compose project shop, `data` is shop-data, and `db_data` is shop--db-data
         name: String,
         /// A local folder, or APP:/PATH for one in a running replica
         #[arg(value_name = "FOLDER")]
