@@ -12,10 +12,11 @@ use super::tree::{ComposeResult, EXTENSION, Tree};
 use super::values::is_set;
 
 pub fn add_rules(draft: &mut AppDraft<'_>) -> ComposeResult {
-    if is_job(&draft.app) || draft.service.has("x-bellows.like_docker") {
+    if is_job(&draft.app) {
         return Ok(());
     }
-    if draft.service.has(EXTENSION) || !has_one_replica(&draft.app) {
+    let is_plain = !draft.service.has(EXTENSION) && has_one_replica(&draft.app);
+    if !is_plain && !draft.app.has("like_docker") {
         return note_other_rules(draft);
     }
     add_restart(draft)?;
@@ -75,7 +76,7 @@ fn add_check(draft: &mut AppDraft<'_>) -> ComposeResult {
     Ok(())
 }
 
-fn note_other_rules(AppDraft { service, findings, .. }: &mut AppDraft<'_>) -> ComposeResult {
+fn note_other_rules(AppDraft { service, findings, app, .. }: &mut AppDraft<'_>) -> ComposeResult {
     const RESTARTED: &str = "a service with `x-bellows` or several replicas is restarted whenever it exits; \
         `x-bellows: {kind: job}` runs it to completion";
     if let Some(restart) = restart_key(service)
@@ -94,6 +95,9 @@ fn note_other_rules(AppDraft { service, findings, .. }: &mut AppDraft<'_>) -> Co
         let text =
             "its replicas have one address, and get requests only while the first port is open and the check passes";
         findings.note(service, text);
+    } else if let Some(check) = service.get("healthcheck.test").filter(|_| has_one_replica(app) && !app.has("policy")) {
+        let text = "with `x-bellows`, the check runs at once and decides about requests; add `like_docker: {}` there to follow Docker";
+        findings.note(check, text);
     }
     Ok(())
 }

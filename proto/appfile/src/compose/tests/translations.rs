@@ -208,6 +208,8 @@ fn only_a_plain_service_follows_docker() {
             ("healthcheck: {test: [NONE]}", &["ignore_image_check: true"]),
             ("restart: 'no'\n    scale: 2", &["whenever it exits", "one address", "!like_docker", "!image_volumes"]),
             ("x-bellows: {priority: 1}", &["image_volumes", "!like_docker"]),
+            ("healthcheck: {test: a}\n    x-bellows: {priority: 1}", &["runs at once", "!\nlike_docker"]),
+            ("restart: always\n    x-bellows: {like_docker: {}}", &["like_docker: {restart: always}"]),
             ("expose: [80]\n    x-bellows: {policy: {max: 1}}", &["!image_volumes", "!like_docker"]),
             (
                 "volumes: [/a]\nvolumes: {web-a: {x-bellows: {size: 1Gi}}, web--b: {x-bellows: {size: 9Gi}}}",
