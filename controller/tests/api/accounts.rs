@@ -162,6 +162,7 @@ async fn a_tenant_cannot_fill_the_state_of_the_cluster() {
     let mut admin = test.operator().await;
     let mut set = async |tenant: &str, number: u32| {
         let request = wire::SetSecretRequest {
+            keep_files_of: Vec::new(),
             tenant: tenant.to_owned(),
             name: format!("s{number}"),
             value: vec![b'x'; 512 << 10],

@@ -132,8 +132,8 @@ fn add_volumes(
     }
 }
 
-/// Refuses to stop a single replica that was deployed without a volume for its data. Docker keeps the files at a stop.
-pub(super) fn check_stop(view: &ClusterView<'_>, app: &App, image: &ImageFacts) -> Result<(), Refusal> {
+/// Refuses to end a single replica that was deployed without a volume for its data. Docker would keep the files.
+pub fn check_unsaved_files(view: &ClusterView<'_>, app: &App, image: &ImageFacts) -> Result<(), Refusal> {
     let spec = &app.serving().spec;
     let is_single = spec.scale == Scale::Fixed { replicas: 1 } && app.stop_cause().is_none();
     let Some(folder) = unmounted(spec, image).find(|folder| is_single && has_unsaved_files(view, app, folder)) else {
@@ -141,8 +141,8 @@ pub(super) fn check_stop(view: &ClusterView<'_>, app: &App, image: &ImageFacts) 
     };
     let name = with_tenant_flag(&spec.tenant, &spec.name);
     Err(Refusal::Conflict(format!(
-        "app {} has files in {:?}, which has no volume, and a stop would delete them. Apply its Compose file, which says how to \
-         keep them; to drop them, run `bellows scale {name} 0` first",
+        "app {} has files in {:?}, which has no volume, and this would delete them. `bellows diff -f FILE` with its Compose file \
+         says how to keep them; to drop them, run `bellows scale {name} 0` first",
         spec.name, folder.path,
     )))
 }

@@ -24,6 +24,7 @@ use bellows_types::feature_level;
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
 use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
 
+pub use self::image_defaults::check_unsaved_files;
 use crate::context::ClusterView;
 use crate::model::Model;
 use crate::model::apply::nearest;
@@ -104,6 +105,7 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
     }
     permissions::check_replaced_data(ctx, &request)?;
     let (view, model) = (&ctx.view, ctx.view.model);
+    let node_named = |name: String| find_node(model, &name, ctx.key);
     let admission = match request {
         Request::Apply { apps, unfit_secrets, certificates, prune_except } => {
             apps::apply(ctx, apps, &unfit_secrets, &certificates, prune_except)?
@@ -122,13 +124,11 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         }
         Request::SetMetric(update) => Change::SetMetric(update).into(),
         Request::Remove { tenant, name, expected } => Change::RemoveApp { tenant, name, expected }.into(),
-        Request::SetNodeState { node, state } => {
-            Change::SetNodeState { node: find_node(model, &node, ctx.key)?, state }.into()
-        }
+        Request::SetNodeState { node, state } => Change::SetNodeState { node: node_named(node)?, state }.into(),
         Request::DrainWithVolumes { node, deadline } => {
             transfers::drain(view, find_node(model, &node, "")?, deadline)?.into()
         }
-        Request::RemoveNode { node } => Change::RemoveNode { node: find_node(model, &node, ctx.key)? }.into(),
+        Request::RemoveNode { node } => Change::RemoveNode { node: node_named(node)? }.into(),
         Request::Join { name, machine, labels } => Change::JoinNode { name, machine, labels }.into(),
         Request::ChooseRange(range) => Change::ChooseRange(range).into(),
         Request::RegisterImage { name, digest, size, source } => {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_types::app::mounts::VolumeMount;
 use bellows_types::reason::count;
 use bellows_types::{AppId, AppSpec, Bytes, NodeId};
 
@@ -96,6 +97,15 @@ pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
         .collect()
 }
 
+/// Returns a notice for each volume that gets a smaller size than it has.
+pub(super) fn unchanged_sizes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
+    let before = view.model.app_named(spec).map_or(&[][..], |app| &app.current.spec.mounts.volumes);
+    let is_lower =
+        |new: &&VolumeMount| before.iter().any(|old| old.name == new.name && old.size_bytes > new.size_bytes);
+    let lowered = spec.mounts.volumes.iter().filter(is_lower);
+    lowered.map(|mount| format!("volume {} keeps its size, because a volume cannot shrink", mount.name)).collect()
+}
+
 /// Says what the new volumes of a project take, in one notice. A Compose file does not show that.
 pub(super) fn describe_new_volumes(view: &ClusterView<'_>, apps: &mut [AdmittedApp], new: &BTreeMap<String, NodeId>) {
     let mut volumes = BTreeMap::new();
@@ -117,7 +127,7 @@ pub(super) fn describe_new_volumes(view: &ClusterView<'_>, apps: &mut [AdmittedA
     listed.extend((volumes.len() > listed.len()).then_some("and more"));
     let notice = format!(
         "the project gets {} for {total} of disk space: {}. A volume ties its services to its node, and holds no more \
-         than its size. To change a size, set `size` in the app file, or add `volumes: {{NAME: {{x-bellows: {{size: 20Gi}}}}}}` \
+         than its size, which can grow later but not shrink. To choose a size, set `size` in the app file, or add `volumes: {{NAME: {{x-bellows: {{size: 20Gi}}}}}}` \
          to the Compose file, without the project in NAME",
         count(volumes.len() as u64, "new volume", "new volumes"),
         listed.join(", "),

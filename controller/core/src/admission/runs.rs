@@ -125,7 +125,7 @@ pub(super) fn set_stopped(
     require_feature_level(&ctx.view, feature_level::ROLLOUTS)?;
     let app = ctx.view.model.find_app(tenant, name)?;
     if is_stopped {
-        super::image_defaults::check_stop(&ctx.view, app, image)?;
+        super::check_unsaved_files(&ctx.view, app, image)?;
     }
     Ok(Change::Run(Box::new(RunChange { subject: app.id, step: RunStep::SetStopped(is_stopped) })).into())
 }

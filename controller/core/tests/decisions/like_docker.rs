@@ -215,7 +215,7 @@ fn a_deployed_service_gets_the_rules_and_its_volume_only_with_a_change_that_lose
         image: apps.remove(0).image,
     };
     assert!(
-        matches!(cluster.request(stop), Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains("a stop would delete"))
+        matches!(cluster.request(stop), Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains("this would delete"))
     );
 
     cluster.accept(with_image(changed(service("db")), true));
@@ -253,6 +253,7 @@ fn a_service_does_not_start_empty_beside_its_data_under_a_similar_name() {
         apply(spec)
     };
     let (mut cluster, _) = cluster();
+    cluster.run(A_WHILE);
     deploy(&mut cluster, with_volume("shop-db-data"));
     let refused = cluster.request(with_volume("shop--db-data"));
     assert!(

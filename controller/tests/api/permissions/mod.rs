@@ -90,7 +90,12 @@ async fn add_tenant(test: &TestController, agent: &mut Agent, tenant: &str) -> T
     agent.report(0).await;
     admin.apply(apply(spec.clone())).await.expect("applied");
     admin
-        .set_secret(SetSecretRequest { tenant: tenant.clone(), name: tenant.clone(), value: vec![1] })
+        .set_secret(SetSecretRequest {
+            keep_files_of: Vec::new(),
+            tenant: tenant.clone(),
+            name: tenant.clone(),
+            value: vec![1],
+        })
         .await
         .expect("set");
     let orders = agent.orders().await;

@@ -74,9 +74,25 @@ pub async fn with_secrets(
         return Ok(trial);
     }
     // A changed secret restarts its apps, which must not happen for a project that is then refused.
-    connection.call(async |client| client.apply_apps(trial.clone()).await).await?;
+    let planned = connection.call(async |client| client.apply_apps(trial.clone()).await).await?.apps;
+    // For an app that changes, the controller has just checked that no data is lost.
+    let mut unchanged_users = BTreeMap::<&str, Vec<String>>::new();
+    for spec in request.apps.iter().zip(planned).filter(|(_, plan)| !plan.changed).flat_map(|(app, _)| &app.spec) {
+        for mount in spec.mounts.iter().flat_map(|mounts| &mounts.secrets).filter(|mount| mount.signal.is_empty()) {
+            unchanged_users
+                .entry(&mount.name)
+                .or_default()
+                .extend(spec.image_volumes.is_some().then(|| spec.name.clone()));
+        }
+    }
     for secret in secrets {
-        let set = SetSecretRequest { tenant: tenant.clone(), name: secret.name.clone(), value: secret.value.clone() };
+        let keep_files_of = unchanged_users.remove(&*secret.name).unwrap_or_default();
+        let set = SetSecretRequest {
+            tenant: tenant.clone(),
+            name: secret.name.clone(),
+            value: secret.value.clone(),
+            keep_files_of,
+        };
         let stored =
             connection.call(async |client| client.set_secret(set.clone()).await).await.map_err(explain_denial)?;
         if versions.get(&stored.name) != Some(&stored.version) && !globals.json() {

@@ -50,7 +50,8 @@ pub async fn run(command: SecretCommand, globals: &Globals) -> Result<(), Failur
     let (mut connection, tenant) = (Connection::open(globals)?, globals.tenant.clone());
     match command {
         SecretCommand::Set { name, file, binary } => {
-            let request = SetSecretRequest { tenant, name, value: read(file.as_deref(), binary)? };
+            let request =
+                SetSecretRequest { keep_files_of: Vec::new(), tenant, name, value: read(file.as_deref(), binary)? };
             let secret = connection.call(async |client| client.set_secret(request.clone()).await).await?;
             let released = if secret.apps.is_empty() {
                 String::new()

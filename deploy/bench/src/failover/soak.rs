@@ -132,8 +132,12 @@ async fn perform(hosts: &mut LocalHosts, step: SoakStep, round: usize, node: &st
                 .await;
         }
         SoakStep::ChangeSecret => {
-            let request =
-                SetSecretRequest { tenant: String::new(), name: "key".to_owned(), value: round.to_string().into() };
+            let request = SetSecretRequest {
+                keep_files_of: Vec::new(),
+                tenant: String::new(),
+                name: "key".to_owned(),
+                value: round.to_string().into(),
+            };
             return hosts.connection.call(async |client| client.set_secret(request.clone()).await).await.map(drop);
         }
         SoakStep::UpgradeAgents => return upgrade_agents(hosts).await,

@@ -134,8 +134,12 @@ async fn wake_chain(cluster: &mut TestCluster) -> Result<Row, Failure> {
 }
 
 async fn change_secret(cluster: &mut TestCluster, tenant: &str) -> Result<Row, Failure> {
-    let request =
-        |value: &str| SetSecretRequest { tenant: tenant.to_owned(), name: "key".to_owned(), value: value.into() };
+    let request = |value: &str| SetSecretRequest {
+        keep_files_of: Vec::new(),
+        tenant: tenant.to_owned(),
+        name: "key".to_owned(),
+        value: value.into(),
+    };
     cluster.connection.call(async |client| client.set_secret(request("old")).await).await?;
     cluster.declare(&callers("name: readers, replicas: 100, secrets: [{name: key, signal: WINCH}]")).await?;
     let (readers, started) = (processes("BELLOWS_APP=readers"), Instant::now());

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bellows_core::Core;
+use bellows_core::admission::check_unsaved_files;
 use bellows_core::input::{AppRequest, ImageFacts};
 use bellows_core::model::object_key;
 use bellows_proto::node::CopyCall;
@@ -16,6 +17,7 @@ use crate::auth::ApiCall;
 use crate::calls::CallBody;
 use crate::images::config::name_volumes;
 use crate::services::Services;
+use crate::status::status_of_refusal;
 use crate::tasks::data_of;
 
 /// For all folders of a request. One that is not examined in time counts as having files.
@@ -53,6 +55,20 @@ impl Services {
         let mut apps = [AppRequest { image, ..spec.into() }];
         self.find_empty_folders(by, &mut apps).await?;
         Ok(std::mem::take(&mut apps[0].image))
+    }
+
+    /// Fails if replacing the app's replica would delete data of its image's `VOLUME`s.
+    pub(super) async fn check_unsaved_files(
+        &self,
+        by: &ApiCall,
+        (tenant, name): (String, String),
+    ) -> Result<(), Status> {
+        let image = self.facts_of_running(by, (tenant.clone(), name.clone())).await?;
+        let check = move |core: &Core| {
+            let app = core.model().find_app(&tenant, &name)?;
+            core.view().cluster().map_or(Ok(()), |view| check_unsaved_files(&view, app, &image))
+        };
+        self.driver.read(check).await?.map_err(|refusal| status_of_refusal(&refusal))
     }
 
     /// Marks the folders that get a new volume, and in which the running replica has no files.
