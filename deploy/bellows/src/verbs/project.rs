@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use bellows_appfile::compose::stored_project_name;
+use bellows_appfile::compose::{EXTERNAL_VOLUMES_LABEL, stored_project_name};
 use bellows_proto::operator::{
     AppChanged, ListAppsRequest, ObjectRequest, RemoveAppRequest, ScaleRequest, TenantRequest, Volume,
 };
@@ -231,6 +231,10 @@ impl<'g> DeployedProject<'g> {
         let specs = self.apps.iter().chain(file.iter().flat_map(|file| &file.apps).map(|app| &app.spec));
         let mounts = specs.flat_map(|app| &app.mounts).flat_map(|mounts| &mounts.volumes);
         let mounted: BTreeSet<&str> = mounts.map(|volume| &*volume.name).collect();
+        let labelled =
+            self.apps.iter().flat_map(|app| app.labels.get(EXTERNAL_VOLUMES_LABEL)).flat_map(|names| names.split(' '));
+        let external: BTreeSet<&str> =
+            labelled.chain(file.iter().flat_map(|file| &file.external_volumes).map(String::as_str)).collect();
         let apps = BTreeSet::from_iter(self.names());
         let prefix = format!("{}-", dashed(&self.name));
 
@@ -239,8 +243,8 @@ impl<'g> DeployedProject<'g> {
             // Only a project's volumes have two dashes after its name.
             let rest = name.strip_prefix(&prefix);
             if mounted.contains(&*name) || rest.is_some_and(|rest| rest.starts_with('-')) {
-                let is_external = file.as_ref().is_some_and(|file| file.external_volumes.contains(&name));
-                let is_own = rest.is_some() && !is_external && users.iter().all(|app| apps.contains(&**app));
+                let is_own =
+                    rest.is_some() && !external.contains(&*name) && users.iter().all(|app| apps.contains(&**app));
                 found.insert(name, deletes && is_own);
             }
         }

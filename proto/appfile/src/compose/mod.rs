@@ -48,6 +48,7 @@ pub use self::draft::ProjectSecret;
 use self::findings::ComposeFindings;
 pub use self::keys::translated_keys;
 pub use self::load::{ComposeFile, ComposeOptions};
+pub use self::mounts::EXTERNAL_VOLUMES_LABEL;
 use self::project::ProjectModel;
 pub use self::project::stored_project_name;
 use crate::{DeclaredApp, Problem, foreign, yaml};

@@ -18,6 +18,8 @@ use super::values::{is_set, one_of};
 
 /// Docker allows half of the machine's memory. Only the used part counts.
 const TMPFS_SIZE: &str = "1Gi";
+/// Lists an app's external volumes whose names begin with that of its project.
+pub const EXTERNAL_VOLUMES_LABEL: &str = "external-volumes";
 const OPTION_IGNORED: &str = "the option has no effect";
 
 pub fn add_all(draft: &mut AppDraft<'_>) -> ComposeResult {
@@ -178,6 +180,12 @@ pub fn named_volume(draft: &mut AppDraft<'_>, source: &Tree) -> ComposeResult<Tr
     let name = draft.project.object_name(key, declaration)?;
     draft.objects.claim(&format!("volume {name}"), key, source)?;
     if is_external(declaration)? {
+        // By its name, it would count as the project's own.
+        if name.starts_with(&format!("{}-", draft.project.name)) {
+            let path = format!("labels.{EXTERNAL_VOLUMES_LABEL}");
+            let names = draft.app.scalar_at(&path).map_or_else(|| name.clone(), |others| format!("{others} {name}"));
+            draft.app.set(&path, source.holding(names));
+        }
         draft.objects.external_volumes.push(name.clone());
         let text =
             "is a volume of the cluster, not Docker's; it starts empty, unless `bellows volume fill` has filled it";
@@ -282,5 +290,18 @@ pub fn share_volumes(apps: &mut [Tree], inactive: &[Tree], findings: &mut Compos
             findings.note_with(Consequence::Information, app, "", "writes to shared storage, so a rollout stops it first; if two can run at once, set `deploy.update_config.order: start-first`");
             app.set_default("strategy", "recreate");
         }
+    }
+}
+
+/// A size for a volume without a name has no effect if its key is misspelled.
+pub fn note_unused_sizes<'t>(
+    project: &ProjectModel<'_>,
+    apps: impl Iterator<Item = &'t Tree>,
+    findings: &mut ComposeFindings,
+) {
+    let mounts = apps.flat_map(|app| [app.get("volumes"), app.get("image_volumes")]).flatten();
+    let used: BTreeSet<&str> = mounts.flat_map(Tree::descendants).map(|value| &*value.key).collect();
+    for size in project.volume_sizes.values().filter(|size| !used.contains(&*size.key)) {
+        findings.no_effect(size, "no service has this volume");
     }
 }

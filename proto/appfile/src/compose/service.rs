@@ -53,6 +53,7 @@ pub fn translate_all(
     });
     let inactive: Vec<Tree> = inactive.collect();
     mounts::keep_with_node_folders(&mut apps, &inactive, &project.scoped_name("node-folders"), findings);
+    mounts::note_unused_sizes(project, apps.iter().chain(&inactive), findings);
     mounts::share_volumes(&mut apps, &inactive, findings);
     elastic::complete_all(&mut apps, &project.options.working_folder, findings);
     apps

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::os::unix::net::UnixListener;
 
+use crate::builds::BuildProject;
 use crate::support::cli::text;
 use crate::support::machine;
 use crate::with_busybox;
@@ -51,13 +52,56 @@ fn a_volume_is_filled_before_the_first_start_and_outlasts_its_project() {
     cli.json(&["cp", &format!("{source}/sub/."), "shop-db:/data"]);
     assert_eq!(text(&cli.exec("shop-db", &["busybox", "cat", "/data/.wh.file"]).stdout), "rows");
 
-    fs::write(work.path().join("compose.yaml"), COMPOSE).expect("writable");
-    let removed =
-        cli.command(&["project", "rm", "shop", "--volumes"]).current_dir(&work).output().expect("it was built");
-    let removed: serde_json::Value = serde_json::from_slice(&removed.stdout).expect("JSON");
+    let removed = cli.json(&["project", "rm", "shop", "--volumes"]);
     assert_eq!([&removed["volumes"][0], &removed["kept_volumes"][0]], ["shop-data", "shop-old"]);
     assert_eq!(cli.rows(&["volume", "ls"]).len(), 1);
     cli.fails(&["project", "stop", "shop"], "has no project");
     cli.apply(&crate::sleeper("last", 1), &["--wait"]);
     cluster.end();
+}
+
+#[test]
+fn files_in_a_folder_without_a_volume_are_saved_before_anything_replaces_the_replica() {
+    machine(&["busybox", "buildah", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    project.write("web/Dockerfile", "FROM scratch\nCOPY busybox /bin/\nVOLUME /data /empty\n");
+    let run = |line: &str| project.command(line).output().expect("it was built");
+    assert!(run("image build -t store web").status.success());
+    let compose = |level: &str| {
+        let service = format!(
+            "{{image: store, command: busybox sleep 999, init: true, secrets: [key], environment: {{A: {level}}}}}"
+        );
+        let size = "{x-bellows: {size: 16Mi}}";
+        let rest = format!("secrets: {{key: {{file: key}}}}, volumes: {{db--data: {size}, db--empty: {size}}}");
+        project.write("compose.yaml", &format!("{{name: shop, services: {{db: {service}}}, {rest}}}"));
+    };
+    compose("a");
+    project.write("key", "one");
+    assert!(run("secret set shop-key --file key").status.success());
+    // Earlier releases make this of the file.
+    let imported: serde_json::Value = serde_json::from_slice(&run("import").stdout).expect("JSON");
+    let lines = imported["app_file"].as_str().expect("text").lines();
+    let old: Vec<_> =
+        lines.filter(|line| !line.starts_with("like_docker") && !line.starts_with("image_volumes")).collect();
+    cli.apply(&old.join("\n"), &["--wait"]);
+    cli.exec("shop-db", &["busybox", "sh", "-c", "busybox mkdir -p /data; echo rows >/data/file"]);
+
+    let unchanged = text(&run("apply -f .").stdout);
+    assert!(
+        unchanged.contains("\"changed\": false") && unchanged.contains("volume fill shop--db--data shop-db:/data"),
+        "{unchanged}"
+    );
+    let is_refused = |line| assert!(text(&run(line).stderr).contains("would delete"), "{line}");
+    is_refused("project stop");
+    project.write("key", "two");
+    is_refused("apply -f .");
+    compose("b");
+    is_refused("apply -f .");
+
+    cli.json(&["volume", "fill", "shop--db--data", "shop-db:/data", "--size", "16Mi"]);
+    let applied = run("apply -f . --wait");
+    assert!(applied.status.success(), "{applied:?}");
+    assert_eq!(text(&cli.exec("shop-db", &["busybox", "cat", "/data/file", "/run/secrets/key"]).stdout), "rows\ntwo");
+    project.cluster.end();
 }

@@ -198,6 +198,14 @@ fn only_a_plain_service_follows_docker() {
     check(
         true,
         &[
+            (
+                "volumes: ['a:/a']\nvolumes: {a: {x-bellows: {size: 1Gi}}, b: {x-bellows: {size: 1Gi}}}",
+                &["b.x-bellows.size: has no effect", "!a.x-bellows"],
+            ),
+            (
+                "volumes: ['a:/a', 'b:/b']\nvolumes: {a: {external: true}, b: {external: true, name: shop_b}}",
+                &["labels: {external-volumes: shop-b}"],
+            ),
             ("restart: 'no'", &["max_restarts: 0", "!is restarted"]),
             ("restart: unless-stopped", &["like_docker: {restart: always}"]),
             ("deploy: {restart_policy: {condition: on-failure, max_attempts: 2}}", &["max_restarts: 2"]),
