@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bellows_core::Core;
 use bellows_core::admission::check_unsaved_files;
-use bellows_core::input::{AppRequest, ImageFacts};
+use bellows_core::input::{AppRequest, ImageFacts, Lifecycle};
 use bellows_core::model::object_key;
 use bellows_proto::node::CopyCall;
 use bellows_proto::types::{Copy, ImageVolumes};
@@ -71,7 +71,7 @@ impl Services {
         self.driver.read(check).await?.map_err(|refusal| status_of_refusal(&refusal))
     }
 
-    /// Marks the folders that get a new volume, and in which the running replica has no files.
+    /// Marks the folders that get a new volume, and in which no running replica has files.
     pub(super) async fn find_empty_folders(&self, by: &ApiCall, apps: &mut [AppRequest]) -> Result<(), Status> {
         let mut wanted = Vec::new();
         for (index, AppRequest { spec, image, .. }) in apps.iter().enumerate() {
@@ -85,12 +85,15 @@ impl Services {
             let is_new = |tenant: &str, name: &str| !core.model().volumes.contains_key(&object_key(tenant, name));
             let new = wanted.into_iter().filter(|(_, tenant, _, volume)| is_new(tenant, &volume.name));
             new.filter_map(|(index, tenant, app, volume)| {
-                Some((index, only_replica(core, &tenant, &app, &volume.path)?, volume.path))
+                Some((index, replicas_with_files(core, &tenant, &app, &volume.path)?, volume.path))
             })
             .collect::<Vec<_>>()
         };
-        let examine = |(index, replica, path): (usize, _, String)| async move {
-            self.is_empty(by, replica, &path).await.then_some((index, path))
+        let examine = |(index, replicas, path): (usize, Vec<_>, String)| async move {
+            for replica in replicas {
+                self.is_empty(by, replica, &path).await.then_some(())?;
+            }
+            Some((index, path))
         };
         let examined = stream::iter(self.driver.read(locate).await?).map(examine).buffer_unordered(MAX_PARALLEL);
         let results: Vec<_> = examined.take_until(tokio::time::sleep(EXAMINATION_TIMEOUT)).collect().await;
@@ -123,12 +126,16 @@ impl Services {
     }
 }
 
-/// Returns the app's replica, if it has exactly one, and that has nothing mounted at the path.
-fn only_replica(core: &Core, tenant: &str, app: &str, path: &str) -> Option<(ReplicaId, NodeId)> {
+/// Returns the app's replicas whose program has started: one, or two during a rollout. `None` if the path is a mount.
+fn replicas_with_files(core: &Core, tenant: &str, app: &str, path: &str) -> Option<Vec<(ReplicaId, NodeId)>> {
     let view = core.view();
     let app = view.find_app(tenant, app)?;
-    let cluster = view.cluster()?;
-    let is_mounted = app.serving().spec.mounts.paths().iter().any(|(_, mounted)| is_within(path, mounted));
-    let mut replicas = cluster.replicas_of(app.id).map(|(_, replica)| (replica.id, replica.node));
-    replicas.next().filter(|_| !is_mounted && replicas.next().is_none())
+    let cluster = view.cluster().filter(|cluster| !cluster.may_miss_replicas())?;
+    if app.serving().spec.mounts.paths().iter().any(|(_, mounted)| is_within(path, mounted)) {
+        return None;
+    }
+    let started = cluster.replicas_of(app.id).map(|(_, replica)| replica).filter(|replica| {
+        replica.observed.attempt > 1 || matches!(replica.observed.lifecycle, Lifecycle::Running | Lifecycle::Stopping)
+    });
+    Some(started.map(|replica| (replica.id, replica.node)).collect())
 }
