@@ -343,21 +343,14 @@ impl Agent {
 
     /// Waits for the next orders.
     pub async fn orders(&mut self) -> Vec<node::Order> {
-        loop {
-            match within_timeout("an order", self.stream.message()).await.expect("no error").and_then(|m| m.body) {
-                Some(node::to_agent::Body::Orders(batch)) => {
-                    assert_eq!(batch.session, self.greeting.session);
-                    assert_eq!(batch.fence, self.greeting.fence);
-                    self.specs.extend(batch.specs);
-                    return batch.orders;
-                }
-                Some(
-                    node::to_agent::Body::Acknowledge(_)
-                    | node::to_agent::Body::Assignments(_)
-                    | node::to_agent::Body::Entrances(_),
-                ) => {}
-                other => panic!("no orders but {other:?}"),
+        match self.next().await {
+            Some(node::to_agent::Body::Orders(batch)) => {
+                assert_eq!(batch.session, self.greeting.session);
+                assert_eq!(batch.fence, self.greeting.fence);
+                self.specs.extend(batch.specs);
+                batch.orders
             }
+            other => panic!("no orders but {other:?}"),
         }
     }
 
@@ -404,8 +397,16 @@ impl Agent {
         self.sender.send(from_agent(body)).await.expect("an open stream");
     }
 
+    /// Waits for the next message, and skips those that the controller may send at any time.
     pub async fn next(&mut self) -> Option<node::to_agent::Body> {
-        within_timeout("a message", self.stream.message()).await.expect("no error").and_then(|message| message.body)
+        use node::to_agent::Body;
+        loop {
+            let message = within_timeout("a message", self.stream.message()).await.expect("no error");
+            match message.and_then(|message| message.body) {
+                Some(Body::Acknowledge(_) | Body::Assignments(_) | Body::Entrances(_)) => {}
+                other => return other,
+            }
+        }
     }
 }
 
