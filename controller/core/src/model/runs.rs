@@ -267,6 +267,9 @@ impl App {
 
     /// Decides what `next` has to wait for. Call it before `next` becomes the current revision.
     pub(super) fn prepare_runs_for(&mut self, next: &Revision) {
+        // No request waits for such a service, so its old program is not started again for the rollout.
+        let is_down = next.spec.like_docker.is_some() && self.stop_cause().is_some();
+        self.last_good.take_if(|_| is_down);
         let before = &self.current.spec;
         // A new password must not repeat an import or a migration, but it may be what a failed one lacked.
         let has_failed = self.runs.latest_result().is_some() && !self.runs.has_succeeded();
@@ -280,7 +283,7 @@ impl App {
         } else {
             // What runs now must go on during the wait, also if it has not been ready for `min_ready` yet. An earlier one may not know its data.
             let is_in_use = before.job().map_or(!self.is_on_trial(), |job| job.schedule.is_some());
-            if is_in_use && !self.runs.waits && next.spec.release.has_conditions() {
+            if is_in_use && !is_down && !self.runs.waits && next.spec.release.has_conditions() {
                 self.last_good = Some(self.current.clone());
             }
             self.runs.begin_program(next);

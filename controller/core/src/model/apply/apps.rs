@@ -160,10 +160,6 @@ impl Application<'_> {
     fn replace_revision(&mut self, id: AppId, next: Revision) {
         let spec = next.spec.clone();
         let app = self.app_mut(id);
-        // No request is waiting, so the old program is not started again for the rollout.
-        if spec.like_docker.is_some() && app.stop_cause().is_some() {
-            app.last_good = None;
-        }
         app.prepare_runs_for(&next);
         // `stop_on_errors: false` also resumes a rollout that was stopped.
         let is_resumed = spec.release.ignores_errors && !app.current.spec.release.ignores_errors;
