@@ -114,12 +114,18 @@ fn add_volumes(
     image: &ImageFacts,
 ) -> Result<(), Refusal> {
     // The folders are sorted, so a volume also covers those within it.
-    loop {
-        let Some((folder, volume)) = unmounted(spec, image).find_map(|folder| Some((folder, folder.volume.as_ref()?)))
-        else {
-            return Ok(());
-        };
-        if !exists(view, spec, volume) && app.is_some_and(|app| has_unsaved_files(view, app, folder)) {
+    let next = |spec: &AppSpec| unmounted(spec, image).find_map(|folder| folder.volume.clone());
+    while let Some(volume) = next(spec) {
+        spec.mounts.volumes.push(volume);
+    }
+
+    // A new volume starts without the replica's files, whether the image or the file asks for it.
+    let kept = image.folders.iter().filter(|folder| folder.volume.is_some());
+    for folder in kept.filter(|folder| app.is_some_and(|app| has_unsaved_files(view, app, folder))) {
+        let covering = spec.mounts.volumes.iter().filter(|volume| is_within(&folder.path, &volume.path));
+        if let Some(volume) =
+            covering.max_by_key(|volume| volume.path.len()).filter(|volume| !exists(view, spec, volume))
+        {
             return Err(Refusal::Conflict(format!(
                 "{:?} gets a volume now, but the running replica has files there, which this change would delete. {}. \
                  To drop them, run `bellows rm {}` first",
@@ -128,8 +134,8 @@ fn add_volumes(
                 with_tenant_flag(&spec.tenant, &spec.name),
             )));
         }
-        spec.mounts.volumes.push(volume.clone());
     }
+    Ok(())
 }
 
 /// Refuses to end a single replica that was deployed without a volume for its data. Docker would keep the files.
@@ -141,8 +147,8 @@ pub fn check_unsaved_files(view: &ClusterView<'_>, app: &App, image: &ImageFacts
     };
     let name = with_tenant_flag(&spec.tenant, &spec.name);
     Err(Refusal::Conflict(format!(
-        "app {} has files in {:?}, which has no volume, and this would delete them. `bellows diff -f FILE` with its Compose file \
-         says how to keep them; to drop them, run `bellows scale {name} 0` first",
+        "app {} keeps data in {:?}, which has no volume, and this would delete its files. `bellows diff -f FILE` \
+         with its Compose file says how to keep them; to drop them, run `bellows scale {name} 0` first",
         spec.name, folder.path,
     )))
 }

@@ -218,6 +218,19 @@ fn a_deployed_service_gets_the_rules_and_its_volume_only_with_a_change_that_lose
         matches!(cluster.request(stop), Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains("this would delete"))
     );
 
+    let mut named = service("db");
+    named.mounts.volumes.push(VolumeMount {
+        name: "own".to_owned(),
+        path: "/data".to_owned(),
+        size_bytes: 1 << 30,
+        ..VolumeMount::default()
+    });
+    let refused = cluster.request(with_image(named, false));
+    assert!(
+        matches!(&refused, Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains("fill own db:/data")),
+        "{refused:?}"
+    );
+
     cluster.accept(with_image(changed(service("db")), true));
     let after = stored(&cluster, "db");
     assert_eq!(after.mounts.volumes[0].path, "/data");
@@ -261,4 +274,18 @@ fn a_service_does_not_start_empty_beside_its_data_under_a_similar_name() {
         "{refused:?}"
     );
     cluster.accept(with_volume("shop--other-data"));
+}
+
+#[test]
+fn a_changed_seeder_does_not_run_its_old_program_while_it_waits() {
+    let (mut cluster, node) = cluster();
+    let mut seed = service("seed");
+    seed.release.depends_on = vec!["db".to_owned()];
+    deploy(&mut cluster, Request::apply([service("db"), seed.clone()]));
+    exit(&mut cluster, node, "seed", 0);
+    report(&mut cluster, node, "db", &[], Some(DockerHealth::Unhealthy));
+    deploy(&mut cluster, apply(changed(seed)));
+    assert_eq!(running(&cluster, "seed"), 0);
+    report(&mut cluster, node, "db", &[], Some(DockerHealth::Healthy));
+    assert_eq!(running(&cluster, "seed"), 1);
 }

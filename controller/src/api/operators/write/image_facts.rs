@@ -46,24 +46,23 @@ pub(super) fn add_image_facts(
 }
 
 impl Services {
-    /// Returns the facts of the image that an app runs, and which of its folders are empty.
-    pub(super) async fn facts_of_running(&self, by: &ApiCall, app: (String, String)) -> Result<ImageFacts, Status> {
+    /// Returns what an app runs, with the facts of its image.
+    pub(super) async fn running_app(&self, app: (String, String)) -> Result<AppRequest, Status> {
         let spec = *self.find_app(app).await?.serving().spec.clone();
-        let mut image = self.images.facts(&spec.image_digest).await.unwrap_or_default();
-        // Only folders with a new volume are examined, and no volume has such a name.
-        name_volumes(&mut image, &ImageVolumes::default());
-        let mut apps = [AppRequest { image, ..spec.into() }];
-        self.find_empty_folders(by, &mut apps).await?;
-        Ok(std::mem::take(&mut apps[0].image))
+        Ok(AppRequest { image: self.images.facts(&spec.image_digest).await.unwrap_or_default(), ..spec.into() })
     }
 
-    /// Fails if replacing the app's replica would delete data of its image's `VOLUME`s.
+    /// Fails if replacing the app's replica would delete files in its image's `VOLUME`s.
     pub(super) async fn check_unsaved_files(
         &self,
         by: &ApiCall,
         (tenant, name): (String, String),
     ) -> Result<(), Status> {
-        let image = self.facts_of_running(by, (tenant.clone(), name.clone())).await?;
+        let mut apps = [self.running_app((tenant.clone(), name.clone())).await?];
+        // Only folders with a new volume are examined, and no volume has such a name.
+        name_volumes(&mut apps[0].image, &ImageVolumes::default());
+        self.find_empty_folders(by, &mut apps).await?;
+        let [AppRequest { image, .. }] = apps;
         let check = move |core: &Core| {
             let app = core.model().find_app(&tenant, &name)?;
             core.view().cluster().map_or(Ok(()), |view| check_unsaved_files(&view, app, &image))

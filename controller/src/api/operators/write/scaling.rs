@@ -53,7 +53,8 @@ impl Services {
         let key = message.idempotency_key.clone();
         let mut request = scale_request(by, message)?;
         if let Request::SetStopped { tenant, name, is_stopped: true, image } = &mut request {
-            *image = self.facts_of_running(by, (tenant.clone(), name.clone())).await?;
+            // An empty folder counts too, because many programs write their data when they stop.
+            *image = self.running_app((tenant.clone(), name.clone())).await?.image;
         }
         app_changed(self.request(by, &key, request).await?)
     }
