@@ -103,7 +103,10 @@ pub async fn run(command: ProjectCommand, globals: &Globals) -> Result<(), Failu
         ProjectCommand::Stop { project, limit } => {
             let mut project = DeployedProject::with_apps(project, globals).await?;
             LeaderCapabilities::fetch(&mut project.connection).await?.require(LIKE_DOCKER, "stopping a project")?;
-            project.change_all(AppChange::Stop, &until(limit)).await?;
+            let stopped = project.change_all(AppChange::Stop, &until(limit)).await;
+            stopped.map_err(|failure| {
+                failure.hint("other apps may be stopped already; `bellows project start` starts them")
+            })?;
             project.report("stopped")
         }
         ProjectCommand::Start { project, waiting } => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bellows_proto::operator::{
     ObjectRequest, Orphan, RestoreVolumeRequest, TenantRequest, Volume, VolumeList, VolumeTarget,
 };
-use bellows_types::app::bounds::VOLUME_BYTES;
+use bellows_types::app::bounds::{VOLUME_BYTES, is_name};
 use bellows_types::capability::{LIKE_DOCKER, OPERATIONS};
 use bellows_types::{Bytes, VolumeId};
 use clap::Subcommand;
@@ -49,6 +49,7 @@ pub enum VolumeCommand {
 JSON: as `bellows volume ls`, with notice for a warning")]
     Fill {
         /// The volume. In the Compose project shop, `data` is shop-data, and `db_data` is shop--db-data
+        #[arg(value_parser = volume_name)]
         name: String,
         /// A local folder, or APP:/PATH for one in a running replica
         #[arg(value_name = "FOLDER")]
@@ -97,6 +98,12 @@ JSON: as `bellows volume ls`, with notice for a warning")]
         #[arg(long)]
         detach: bool,
     },
+}
+
+fn volume_name(text: &str) -> Result<String, String> {
+    let problem = "use a-z, 0-9 and dashes. The volume db_data of the Compose project shop is called shop--db-data; \
+        `bellows diff -f compose.yaml` shows the names";
+    is_name(text).then(|| text.to_owned()).ok_or_else(|| problem.to_owned())
 }
 
 fn volume_bytes(text: &str) -> Result<u64, String> {
