@@ -184,6 +184,8 @@ async fn logs_are_read_from_the_node() {
             .send(node::CallReply { id: call.id, body: Some(body), ..node::CallReply::default() })
             .await
             .expect("open");
+        let taken = within_timeout("the confirmation", calls.message()).await.expect("no error").expect("a call");
+        assert_eq!(taken, node::Call { id: call.id, body: Some(node::call::Body::Taken(node::Taken { messages: 1 })) });
     }
     let body = Some(node::call_reply::Body::Done(node::Done {}));
     let done = node::CallReply { id: call.id, body, ..node::CallReply::default() };
