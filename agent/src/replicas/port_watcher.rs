@@ -149,7 +149,7 @@ impl WatchedListeners {
         let addresses = match containers.listeners(&self.id) {
             Ok(addresses) => addresses,
             Err(RuntimeError::HasEnded(_) | RuntimeError::NoSuchContainer(_)) => return false,
-            // A port that the leader never hears of would stay refused, so the next poll tries again.
+            // Connections to a port are refused until the agent reports it as open, so the next poll retries.
             Err(error) => {
                 tracing::debug!(id = %self.id, %error, "cannot list the ports of a replica");
                 return true;

@@ -23,9 +23,9 @@ use tokio::sync::broadcast;
 const CURRENT_FOR: Duration = Duration::from_secs(3);
 const WAITING_FOR: Duration = Duration::from_secs(60);
 const REFUSAL_SHOWN_FOR: Duration = Duration::from_secs(600);
-/// More than a node is asked to check.
-/// It ends with commands, which are useless in part.
+/// Longer than other texts, because it ends with commands that must stay complete.
 const MAX_EGRESS_PROBLEM_CHARS: usize = 1_000;
+/// More than a node is asked to check.
 const MAX_LINK_FAILURES: usize = 32;
 
 pub(crate) struct Telemetry {

@@ -36,8 +36,7 @@ struct SpareSockets {
     tcp: Vec<OwnedFd>,
     /// Size of the latest batch. It doubles with each one, so that only busy replicas occupy many descriptors.
     batch: u32,
-    /// Sends from the name server's address. Being raw, it leaves port 53 to the container.
-    /// For replies from the name server's address, and from that of Docker's.
+    /// They send from the name server's address and from Docker's. Being raw, they leave port 53 to the container.
     dns: [Option<OwnedFd>; 2],
 }
 
