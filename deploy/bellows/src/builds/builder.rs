@@ -103,8 +103,9 @@ impl Builder {
         let kind = *candidates.iter().find(|kind| kind.is_installed()).ok_or_else(|| not_installed(choice.builder))?;
         let is_old = kind.is_old();
         let wants_buildkit = choice.builder.is_none() && needed.is_some_and(|feature| is_old || !feature.is_common);
-        if kind == BuilderKind::Docker || (wants_buildkit && docker_is_usable() && docker_has_buildkit()) {
-            let has_buildkit = docker_has_buildkit();
+        let is_docker = kind == BuilderKind::Docker;
+        let has_buildkit = (is_docker || (wants_buildkit && docker_is_usable())) && docker_has_buildkit();
+        if is_docker || has_buildkit {
             return Ok(Self {
                 kind: BuilderKind::Docker,
                 is_old: false,

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use bellows_types::shell::shell_word;
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -49,13 +50,6 @@ impl Programs {
         let is_installed = find("bellows").is_some_and(|found| found == executable);
         let bellows = if is_installed { "bellows".to_owned() } else { shell_word(&executable.to_string_lossy()) };
         Self { bellows, has_curl: find("curl").is_some() }
-    }
-}
-
-fn shell_word(text: &str) -> String {
-    match text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }
 
