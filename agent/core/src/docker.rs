@@ -117,12 +117,13 @@ impl AgentCore {
 
         // Workers often have the image of a server, so a first replica waits for a port only briefly.
         let quiet_until = replica.observed.started_at + QUIET_START;
+        let lack = replica.lack_as_successor();
         let is_ready = match replica.desired.predecessor {
-            Some(_) => replica.lack_as_successor().is_none(),
+            Some(_) => lack.is_none(),
             None if rules.known_ports().next().is_none() => true,
             None => now >= quiet_until || !replica.observed.listeners.reachable.is_empty(),
         };
-        let lack = replica.lack_as_successor().filter(|_| now >= quiet_until);
+        let lack = lack.filter(|_| now >= quiet_until);
         let has_other_lack = std::mem::replace(&mut replica.observed.closed_port, lack) != replica.observed.closed_port;
         if is_ready {
             replica.observed.listening = true;

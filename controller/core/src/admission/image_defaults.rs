@@ -103,7 +103,7 @@ fn follow_docker(spec: &mut AppSpec, image: &ImageFacts) {
 fn unmounted<'i>(spec: &AppSpec, image: &'i ImageFacts) -> impl Iterator<Item = &'i DataFolder> {
     image.folders.iter().filter(|folder| {
         let is_temporary = TEMPORARY_FOLDERS.contains(&&*folder.path) && !spec.container.read_only;
-        !is_temporary && !spec.mounts.paths().iter().any(|(_, mounted)| is_within(&folder.path, mounted))
+        !is_temporary && !spec.mounts.covers(&folder.path)
     })
 }
 
@@ -141,7 +141,7 @@ fn add_volumes(
 /// Refuses to end a single replica that was deployed without a volume for its data. Docker would keep the files.
 pub fn check_unsaved_files(view: &ClusterView<'_>, app: &App, image: &ImageFacts) -> Result<(), Refusal> {
     let spec = &app.serving().spec;
-    let is_single = spec.scale == Scale::Fixed { replicas: 1 } && app.stop_cause().is_none();
+    let is_single = spec.scale == Scale::Fixed { replicas: 1 } && !app.runs.stays_stopped();
     let Some(folder) = unmounted(spec, image).find(|folder| is_single && has_unsaved_files(view, app, folder)) else {
         return Ok(());
     };
@@ -158,7 +158,7 @@ fn exists(view: &ClusterView<'_>, spec: &AppSpec, volume: &VolumeMount) -> bool 
 }
 
 fn has_unsaved_files(view: &ClusterView<'_>, app: &App, folder: &DataFolder) -> bool {
-    let is_mounted = app.serving().spec.mounts.paths().iter().any(|(_, mounted)| is_within(&folder.path, mounted));
+    let is_mounted = app.serving().spec.mounts.covers(&folder.path);
     !folder.is_empty && !is_mounted && (view.may_miss_replicas() || view.replicas_of(app.id).next().is_some())
 }
 

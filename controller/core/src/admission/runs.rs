@@ -76,7 +76,7 @@ fn apply_options(spec: &mut AppSpec, request: &RunRequest) {
 /// A volume for one writer belongs to the app's replica, unless the app is scaled to zero. Returns a notice for each one left out.
 fn leave_out_used_volumes(app: &App, spec: &mut AppSpec) -> Vec<String> {
     let is_wanted = app.wanted > 0 || matches!(app.current.spec.scale, Scale::Auto(_));
-    let may_have_replica = is_wanted && app.stop_cause().is_none();
+    let may_have_replica = is_wanted && !app.runs.stays_stopped();
     let left_out = spec.mounts.volumes.extract_if(.., |volume| may_have_replica && !volume.shared);
     left_out
         .map(|volume| {

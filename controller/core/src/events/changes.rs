@@ -217,7 +217,7 @@ fn runs_changed(ctx: &mut LeaderContext<'_>, app: AppId) {
 fn adopt_declaration(now: Timestamp, status: &mut AppStatus, declared: &App, lead: Millis) {
     let spec = &declared.current.spec;
     status.evicted_at = None;
-    if declared.runs.is_stopped || declared.runs.has_exited {
+    if declared.runs.stays_stopped() {
         status.opened = Default::default();
     }
     status.run_of = declared.run.as_ref().map(|run| run.app);

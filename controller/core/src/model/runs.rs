@@ -201,6 +201,11 @@ impl AppRuns {
         self.ended.iter().rfind(|run| run.is_declared() && run.revision >= self.count_since)
     }
 
+    /// Returns whether the app has no replicas until an operator acts.
+    pub fn stays_stopped(&self) -> bool {
+        self.is_stopped || self.has_exited
+    }
+
     /// Returns the replica whose exit keeps the service stopped.
     pub fn exit(&self) -> Option<&TerminatedReplica> {
         self.last_exit.as_deref().filter(|_| self.has_exited)
@@ -268,7 +273,7 @@ impl App {
     /// Decides what `next` has to wait for. Call it before `next` becomes the current revision.
     pub(super) fn prepare_runs_for(&mut self, next: &Revision) {
         // No request waits for such a service, so its old program is not started again for the rollout.
-        let is_down = next.spec.like_docker.is_some() && self.stop_cause().is_some();
+        let is_down = next.spec.like_docker.is_some() && self.runs.stays_stopped();
         self.last_good.take_if(|_| is_down);
         let before = &self.current.spec;
         // A new password must not repeat an import or a migration, but it may be what a failed one lacked.

@@ -81,7 +81,7 @@ pub fn has_started(view: &ClusterView<'_>, declared: &App) -> bool {
 /// waits for the next replica.
 pub fn refused_ports(view: &ClusterView<'_>, declared: &App) -> Vec<u16> {
     let spec = &declared.serving().spec;
-    if declared.runs.is_stopped || declared.runs.has_exited {
+    if declared.runs.stays_stopped() {
         return spec.known_ports().chain([ALL_PORTS]).collect();
     }
     // A new leader may not have heard of the replica yet.

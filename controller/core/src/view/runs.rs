@@ -166,14 +166,11 @@ impl<'a> View<'a> {
 
     pub(super) fn unsettled_run(&self, declared: &'a App) -> Option<Settled> {
         let text = self.awaits_run(declared).then(|| self.run_reason(declared))??.text;
-        let mut others =
-            self.cluster().into_iter().flat_map(|cluster| dependencies(&cluster, declared).collect::<Vec<_>>());
-        let is_in_vain = others.any(|(_, other)| other.is_some_and(|other| has_exited_too_early(declared, other)));
-        Some(if self.blocking_run(declared).is_some() || is_in_vain {
-            Settled::Failed(text)
-        } else {
-            Settled::NotYet(text)
-        })
+        let has_exited = |other| has_exited_too_early(declared, other);
+        let mut others = self.cluster().into_iter().flat_map(|cluster| dependencies(&cluster, declared));
+        let has_failed =
+            self.blocking_run(declared).is_some() || others.any(|(_, other)| other.is_some_and(has_exited));
+        Some(if has_failed { Settled::Failed(text) } else { Settled::NotYet(text) })
     }
 
     pub(super) fn explain_runs(&self, declared: &'a App) -> Option<Answer> {

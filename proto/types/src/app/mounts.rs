@@ -143,6 +143,11 @@ impl Mounts {
             .collect()
     }
 
+    /// Returns whether something is mounted at this path, or at a folder that contains it.
+    pub fn covers(&self, path: &str) -> bool {
+        self.paths().iter().any(|(_, mounted)| is_within(path, mounted))
+    }
+
     fn validate_paths(&self, validator: &mut Validator) {
         let paths = self.paths();
         if let Some((field, _)) = paths.get(MAX_MOUNTS) {

@@ -8,7 +8,6 @@ use bellows_core::input::{AppRequest, ImageFacts, Lifecycle};
 use bellows_core::model::object_key;
 use bellows_proto::node::CopyCall;
 use bellows_proto::types::{Copy, ImageVolumes};
-use bellows_types::app::mounts::is_within;
 use bellows_types::{NodeId, ReplicaId};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tonic::Status;
@@ -130,7 +129,7 @@ fn replicas_with_files(core: &Core, tenant: &str, app: &str, path: &str) -> Opti
     let view = core.view();
     let app = view.find_app(tenant, app)?;
     let cluster = view.cluster().filter(|cluster| !cluster.may_miss_replicas())?;
-    if app.serving().spec.mounts.paths().iter().any(|(_, mounted)| is_within(path, mounted)) {
+    if app.serving().spec.mounts.covers(path) {
         return None;
     }
     let started = cluster.replicas_of(app.id).map(|(_, replica)| replica).filter(|replica| {
