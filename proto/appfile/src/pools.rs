@@ -8,7 +8,7 @@ use serde_json::json;
 use super::block::{Field, Problem, Problems};
 use super::block_format::BlockFormat;
 use super::collections::{TextMap, words};
-use super::scalars::{cpu, duration, integer, name, percent, size};
+use super::scalars::{boolean, cpu, duration, hourly_price, integer, name, percent, size};
 use super::value_format::ValueFormat;
 use super::yaml::{self, YamlValue};
 
@@ -37,6 +37,13 @@ pub fn parse_pools(file: &str, text: &str) -> Result<Vec<PoolSpec>, Vec<Problem>
         if pools.iter().any(|other| other.name == pool.name) {
             problems.add(node.position, "name", format!("pool \"{}\" is defined twice in this file", pool.name));
         }
+        if let Some(first) = pools.first().filter(|first| first.price.is_some() != pool.price.is_some()) {
+            let message = format!(
+                "only one of the pools \"{}\" and \"{}\" has a price, so they cannot be compared; give every pool a price",
+                first.name, pool.name
+            );
+            problems.add(node.position, "price", message);
+        }
         pools.push(pool);
     }
     problems.finish().map(|()| pools)
@@ -54,6 +61,8 @@ fn pool() -> ValueFormat<PoolSpec> {
     block.field("min", integer(SERVERS, "0"), |pool| &mut pool.min).describe("Fewest servers");
     block.field("max", integer(SERVERS, "20"), |pool| &mut pool.max).required("20").describe("Most servers");
     block.field("headroom", headroom(), |pool| &mut pool.headroom).describe("Capacity that stays free");
+    block.field("price", hourly_price().optional(), |pool| &mut pool.price).describe("Of one server for one hour");
+    block.field("spot", boolean(), |pool| &mut pool.is_spot).describe("The cloud can take servers back");
     block
         .field("join_timeout", duration(WAIT_MS, "10m"), |pool| &mut pool.join_timeout.0)
         .default(600_000)
@@ -135,12 +144,22 @@ mod tests {
     }
 
     #[test]
+    fn a_price_is_read_exactly() {
+        let pools = parse_pools("pools.yaml", &format!("{POOL}price: 0.0104\nspot: true\n")).expect("it is valid");
+        assert_eq!((pools[0].price.map(|price| price.0), pools[0].is_spot), (Some(10_400), true));
+        assert_eq!(pools[0].price.map(|price| price.to_string()).as_deref(), Some("0.0104"));
+    }
+
+    #[test]
     fn mistakes_name_their_line_and_field() {
         let cases = [
             ("min: 4", 5, "min"),
             ("labels: {zone: a b}", 5, "labels"),
             ("headrom: 1", 5, "headrom"),
             (&format!("---\n{POOL}"), 6, "name"),
+            ("price: 0", 5, "price"),
+            ("price: $0.05", 5, "price"),
+            (&format!("price: 0.05\n---\n{}", POOL.replace("burst", "other")), 7, "price"),
         ];
         for (more, line, field) in cases {
             let problems = parse_pools("pools.yaml", &format!("{POOL}{more}\n")).expect_err(more);

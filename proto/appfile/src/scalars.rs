@@ -1,6 +1,7 @@
 //! Formats of single values: texts, names, keywords, numbers and quantities.
 
 use bellows_types::app::bounds::{self, Bounds, is_label_key, is_name};
+use bellows_types::pool::HourlyPrice;
 use serde_json::{Value, json};
 
 use super::block::{Field, Problems};
@@ -238,6 +239,22 @@ pub fn percent(bounds: Bounds, example: &'static str) -> ValueFormat<u32> {
         print: units::show_permille,
     };
     PERCENTAGE.format(bounds, example, json!({ "type": "string", "pattern": r"^[0-9]+(\.[0-9]+)?%$" }))
+}
+
+/// A price for one hour, without a currency.
+pub fn hourly_price() -> ValueFormat<HourlyPrice> {
+    const PRICE: Quantity = Quantity {
+        kind: "the price of one hour as a number",
+        parse: units::price_millionths,
+        suggest: |text| {
+            Some(text.trim_matches(|symbol: char| !symbol.is_ascii_digit() && symbol != '.').replace(',', "."))
+        },
+        show: |millionths| HourlyPrice(millionths).to_string(),
+        print: |millionths| HourlyPrice(millionths).to_string(),
+    };
+    let bounds = Bounds { min: 1, max: 1_000_000 * HourlyPrice::UNIT };
+    let millionths = PRICE.format::<u64>(bounds, "0.05", json!({ "type": "number", "exclusiveMinimum": 0 }));
+    millionths.convert(HourlyPrice, |price| price.0)
 }
 
 /// A number with a unit.

@@ -99,6 +99,11 @@ pub fn metric_milli(text: &str) -> Result<u64, String> {
     Ok(milli.saturating_add(is_rounded.into()))
 }
 
+/// Parses a price to millionths: `2`, `0.0125`.
+pub fn price_millionths(text: &str) -> Result<u64, String> {
+    scaled(text.trim(), 1_000_000).ok_or_else(|| format!("\"{text}\" is not a price; expected for example 0.05"))
+}
+
 /// Parses a percentage to permille: `60%` or `62.5%`.
 pub fn permille(text: &str) -> Result<u64, String> {
     let invalid = || format!("\"{text}\" is not a percentage; expected for example 60%");

@@ -1,6 +1,7 @@
 //! Node pools: groups of equal servers that the leader creates and deletes through a provider program.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +29,27 @@ pub struct PoolSpec {
     pub unneeded_after: Millis,
     /// A program and its first arguments.
     pub provider: Vec<String>,
+    /// Of one server. Either all pools have a price or none has.
+    pub price: Option<HourlyPrice>,
+    /// The cloud can take a server back at short notice, so no volume is placed on it.
+    pub is_spot: bool,
+}
+
+/// Millionths of the operator's currency for one hour.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HourlyPrice(pub u64);
+
+impl HourlyPrice {
+    /// The value of one unit of the currency.
+    pub const UNIT: u64 = 1_000_000;
+}
+
+/// Formats exactly, without trailing zeros: `2`, `0.0125`.
+impl fmt::Display for HourlyPrice {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = format!("{}.{:06}", self.0 / Self::UNIT, self.0 % Self::UNIT);
+        formatter.pad(text.trim_end_matches('0').trim_end_matches('.'))
+    }
 }
 
 /// Room that stays free on the nodes that have the pool's labels.
