@@ -1,111 +1,19 @@
 //! Node pools order each server once, and delete only those that hold nothing. The simulator covers random faults.
 
-use std::collections::BTreeSet;
-
 use crate::restored_volumes::{apply_with_new_volume, db};
 use crate::support::app::spread;
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
 use bellows_core::input::{Input, Request};
 use bellows_core::model::command::{NodeState, Outcome};
-use bellows_core::task::{ProviderCall, Task, TaskResult};
 use bellows_types::app::WhenFull;
 use bellows_types::app::{AppSpec, Constraint, ConstraintOperator};
 use bellows_types::pool::{PoolHeadroom, PoolSpec};
 use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeLabel, VolumeReport};
 use bellows_types::{Bytes, Millis};
 
-use crate::support::TestCluster;
 use crate::support::app::{app, apply, digest, resources, scale};
-
-/// One fixed node and a pool. Each has room for two replicas.
-struct PoolCluster {
-    cluster: TestCluster,
-    listed: BTreeSet<String>,
-    created: Vec<String>,
-    deleted: Vec<String>,
-    does_list_fail: bool,
-}
-
-fn pool() -> PoolSpec {
-    let labels = [("kind".to_owned(), "cloud".to_owned())].into();
-    PoolSpec {
-        name: "burst".to_owned(),
-        size: resources(1_000, 1_024),
-        labels,
-        max: 3,
-        join_timeout: Millis(200_000),
-        unneeded_after: Millis(10_000),
-        ..PoolSpec::default()
-    }
-}
-
-impl PoolCluster {
-    fn new(pool: PoolSpec, spec: AppSpec) -> Self {
-        Self::with_pools(vec![pool], spec)
-    }
-
-    fn with_pools(pools: Vec<PoolSpec>, spec: AppSpec) -> Self {
-        let mut cluster = TestCluster::new(Config { pools, ..Config::default() });
-        cluster.join("n1", resources(1_000, 1_024), Default::default());
-        cluster.run(Millis(100));
-        cluster.request(apply(spec));
-        Self { cluster, listed: BTreeSet::new(), created: Vec::new(), deleted: Vec::new(), does_list_fail: false }
-    }
-
-    fn with_servers(replicas: u32) -> Self {
-        let mut own = Self::new(pool(), app("web", replicas));
-        own.run(5);
-        for key in own.created.clone() {
-            own.join(&key);
-        }
-        own.run(7);
-        own
-    }
-
-    fn run(&mut self, seconds: u64) {
-        for _ in 0..seconds {
-            self.cluster.run(Millis(1_000));
-            for (id, task) in std::mem::take(&mut self.cluster.tasks) {
-                let Task::Provider(_, call) = task else { continue };
-                let result = self.answer(call);
-                self.cluster.step(Input::TaskEnded { id, result });
-            }
-        }
-    }
-
-    fn answer(&mut self, call: ProviderCall) -> TaskResult {
-        match call {
-            ProviderCall::List if self.does_list_fail => return TaskResult::Failed("no access".to_owned()),
-            ProviderCall::List => return TaskResult::Listed(self.listed.clone()),
-            ProviderCall::Create(key) => {
-                self.listed.insert(key.clone());
-                self.created.push(key);
-            }
-            ProviderCall::Delete(key) => {
-                self.listed.remove(&key);
-                self.deleted.push(key);
-            }
-        }
-        TaskResult::Done
-    }
-
-    fn join(&mut self, key: &str) -> NodeId {
-        self.cluster.join(key, pool().size, pool().labels)
-    }
-
-    fn running(&self) -> usize {
-        self.cluster.running(self.cluster.app("web")).len()
-    }
-
-    fn explained(&self) -> String {
-        format!(
-            "{:?} {:?}",
-            self.cluster.core.view().explain_app(self.cluster.app("web")),
-            self.cluster.core.view().pools()
-        )
-    }
-}
+use crate::support::pools::{PoolCluster, pool};
 
 #[test]
 fn borrowed_cpu_gets_one_server_and_a_replica_moves_there() {

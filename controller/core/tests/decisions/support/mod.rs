@@ -3,6 +3,7 @@
 
 pub mod agent;
 pub mod app;
+pub mod pools;
 
 use std::collections::{BTreeMap, BTreeSet};
 
