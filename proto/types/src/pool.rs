@@ -73,6 +73,11 @@ impl PoolSpec {
         digits.is_some_and(|digits| digits.len() == KEY_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit()))
     }
 
+    /// Returns the number by which pools are compared: the price, or without prices the size.
+    pub fn cost(&self) -> u64 {
+        self.price.map_or_else(|| size_as_cost(self.size), |price| price.0)
+    }
+
     /// Returns whether an empty server could run a replica of the app.
     pub fn suits(&self, app: &AppSpec) -> bool {
         app.resources.fits(&self.size) && app.accepts_labels(&self.labels)
@@ -82,4 +87,9 @@ impl PoolSpec {
     pub fn has_labels(&self, labels: &BTreeMap<String, String>) -> bool {
         self.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
     }
+}
+
+/// Returns CPU and memory as one number. One CPU counts like 4 GiB, the usual ratio of a cloud's servers.
+pub fn size_as_cost(size: Resources) -> u64 {
+    size.cpu.0 + (size.memory.0 >> 22)
 }

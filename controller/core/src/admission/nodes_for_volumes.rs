@@ -154,6 +154,11 @@ impl<'a> VolumePlanner<'a> {
         if !view.is_connected(node) {
             return Err(format!("{name} is not connected"));
         }
+        // A volume from before its pool was marked as spot can still grow.
+        let is_spot = view.pool_of(node).is_some_and(|pool| pool.is_spot);
+        if is_spot && !view.model.nodes_with_data().any(|other| other == node) {
+            return Err(format!("{name} is a spot server, which the cloud can delete at any time"));
+        }
         let Some(disk) = view.state.volumes.disk(node) else { return Ok(()) };
         if let Some(problem) = &disk.problem {
             return Err(format!("{name}: {problem}"));
@@ -219,7 +224,7 @@ fn advice_on_pools(view: &ClusterView<'_>, spec: &AppSpec) -> String {
     let mut pools = view.state.pools.pools.iter().map(|pool| &pool.spec).zip(&servers);
     let advice = pools.find_map(|(pool, servers)| {
         let count = servers.iter().filter(|server| server.may_exist).count();
-        match pool.suits(spec) {
+        match pool.suits(spec) && !pool.is_spot {
             true if servers.iter().any(|server| server.state == PoolServerState::Starting) => {
                 Some(format!(". A server of pool {} is starting; apply again when `bellows nodes` shows it", pool.name))
             }

@@ -2,7 +2,7 @@
 
 use super::classes::ClassOf;
 use super::filters::PlacementRequest;
-use super::rank::{OVERLOADED_SHIFT, SAME_APP_SHIFT, is_overloaded, rank};
+use super::rank::{SAME_APP_SHIFT, UNNEEDED_SHIFT, is_overloaded, is_unneeded, rank};
 use crate::context::ClusterView;
 use crate::ids::NodeId;
 use crate::state::app::AppStatus;
@@ -43,6 +43,7 @@ pub fn choose(
         load_age,
         runner_up: runner_up.and_then(load_of),
         is_runner_up_overloaded: top.second.is_some_and(|(_, key, _)| is_overloaded(key)),
+        is_runner_up_unneeded: top.second.is_some_and(|(_, key, _)| is_unneeded(key)),
     })
 }
 
@@ -98,7 +99,7 @@ impl TopCandidates<'_> {
             return false;
         }
         let wakes = self.request.spec.scales_to_zero() && self.app.is_none_or(|app| app.counts.alive() == 0);
-        let ignored_bits = if wakes { OVERLOADED_SHIFT } else { SAME_APP_SHIFT };
+        let ignored_bits = if wakes { UNNEEDED_SHIFT } else { SAME_APP_SHIFT };
         let holder = holders.take(MAX_IMAGE_HOLDERS).filter_map(|node| self.evaluate(node)).min();
         let holder = holder.filter(|holder| (holder.0, holder.1 >> ignored_bits) <= (skew, key >> ignored_bits));
         if holder.is_some() {

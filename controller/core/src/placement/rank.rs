@@ -24,6 +24,7 @@ pub fn node_rank(view: &ClusterView<'_>, node: NodeId, status: &NodeStatus, same
         skew: 0,
         distrust: status.distrust(),
         overloaded: status.is_overloaded(load),
+        unneeded: view.state.pools.unneeded.contains_key(&node),
         load_step,
         same_app,
         draw,
@@ -38,16 +39,18 @@ fn sharing_penalty(same_app: u32) -> u32 {
 }
 
 /// Positions of these fields in a key.
-pub const OVERLOADED_SHIFT: u32 = 112;
+const OVERLOADED_SHIFT: u32 = 113;
+pub const UNNEEDED_SHIFT: u32 = 112;
 pub const SAME_APP_SHIFT: u32 = 64;
 
 impl NodeRank {
     /// Packs all fields but the skew into one number that compares as they do.
     pub fn key(&self) -> Key {
         let narrow = |value: u32, bits: u32| Key::from(value.min((1 << bits) - 1));
-        // 15 + 1 + 24 + 24 + 32 + 32 = 128 bits.
-        narrow(self.distrust, 15) << 113
+        // 14 + 1 + 1 + 24 + 24 + 32 + 32 = 128 bits.
+        narrow(self.distrust, 14) << 114
             | Key::from(self.overloaded) << OVERLOADED_SHIFT
+            | Key::from(self.unneeded) << UNNEEDED_SHIFT
             | narrow(self.load_step, 24) << 88
             | narrow(self.same_app, 24) << SAME_APP_SHIFT
             | Key::from(self.draw) << 32
@@ -57,6 +60,10 @@ impl NodeRank {
 
 pub fn is_overloaded(key: Key) -> bool {
     (key >> OVERLOADED_SHIFT) & 1 == 1
+}
+
+pub fn is_unneeded(key: Key) -> bool {
+    (key >> UNNEEDED_SHIFT) & 1 == 1
 }
 
 /// Returns the same number for the same seed (the finisher of splitmix64).

@@ -54,6 +54,8 @@ fn decision_reason(view: &ClusterView<'_>, decision: &PlacementDecision) -> Reas
             push_percent(&mut text, *load);
             if decision.is_runner_up_overloaded {
                 text.push_str(" (overloaded)");
+            } else if decision.is_runner_up_unneeded {
+                text.push_str(" (its pool will drain it)");
             }
         }
         None if matches!(decision.reason, StartReason::Allowance | StartReason::Rebalance) => {}

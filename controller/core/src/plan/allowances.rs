@@ -75,7 +75,9 @@ fn may_order(view: &ClusterView<'_>, granted: &GrantedAllowance) -> bool {
         return false;
     };
     let spec = &*allowed_spec(view, declared);
-    let is_good_node = spec.spread.is_none() && !status.is_overloaded(status.load()) && status.distrust() == 0;
+    let is_avoided =
+        status.is_overloaded(status.load()) || status.distrust() > 0 || view.state.pools.unneeded.contains_key(&node);
+    let is_good_node = spec.spread.is_none() && !is_avoided;
     // The agent waits for the image, and a node that has it is faster.
     let image_holder = view.state.images.holders(&spec.image_digest, node).next();
     (is_good_node || holds_requests(view, granted))

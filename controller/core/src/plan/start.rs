@@ -255,6 +255,7 @@ fn start_revision_on(
         load_age: ctx.now - status.measured_at.unwrap_or(ctx.now),
         runner_up: None,
         is_runner_up_overloaded: false,
+        is_runner_up_unneeded: false,
     };
     let started = start(ctx, (id, app), revision, decision);
     report_placed(ctx, app, 1, started.map(|id| (id, node)));

@@ -169,6 +169,7 @@ fn perform(ctx: &mut LeaderContext<'_>, at: usize, key: String, action: ServerAc
         ServerAction::Propose(step, why) => {
             if step == (PoolStep::Delete { from: ServerPhase::Draining }) {
                 ctx.state.pools.pools[at].cancelled_drains = 0;
+                ctx.state.pools.pools[at].replacement_attempts = 0;
             }
             return propose(ctx, key, step, why);
         }
@@ -192,6 +193,8 @@ fn perform(ctx: &mut LeaderContext<'_>, at: usize, key: String, action: ServerAc
                 pool.failures += 1;
                 pool.paused_until = now + Limits::doubled(FIRST_PAUSE, LONGEST_PAUSE, pool.failures);
             }
+            // That pause already delays the next attempt of a replacement.
+            status.pools.iter_mut().for_each(|pool| pool.replacement_attempts = 0);
         }
         ServerAction::NoteEmpty(is_empty) => progress.empty_since = is_empty.then_some(now),
         ServerAction::Create => (progress.task, progress.has_create_begun) = (task, true),

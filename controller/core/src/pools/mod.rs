@@ -1,15 +1,20 @@
 //! Node pools: adds servers for replicas that find no room, and drains and deletes those that are not needed.
 //!
 //! `servers` tells the state of each server, and `lifecycle` takes it to the next one. `grow` and `shrink` decide how many there are, by
-//! trying placements in a `packing`.
+//! trying placements in a `packing`. `closing` tells whether a server can go, and `replace` which cheaper servers would allow that.
+//! `selection` chooses among what each pool's `supply` offers.
 //!
 //! A server is created once: only by the leader that recorded it. None is leaked, because its record stays until the provider's list lacks it.
 
+mod closing;
 mod grow;
 mod lifecycle;
 mod packing;
+mod replace;
+mod selection;
 pub(crate) mod servers;
 mod shrink;
+mod supply;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +25,7 @@ use bellows_types::{Millis, Reason};
 use self::packing::Packing;
 use self::servers::{PoolServerState, all_servers};
 pub(crate) use self::shrink::why_pinned;
+use self::supply::PoolSupply;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::model::command::Change;
@@ -52,13 +58,13 @@ pub fn advance(ctx: &mut LeaderContext<'_>) {
     ctx.state.pools.growth_due = ctx.now + CHECK_EVERY;
     let view = ctx.view();
     let servers = all_servers(&view);
-    let mut packing = Packing::new(view, &servers);
-    let growth = grow::plan(&mut packing, &servers);
-    let unneeded = (view.now >= view.state.pools.shrinking_due).then(|| shrink::find_unneeded(packing, &servers));
+    let (growth, grown) = grow::plan(Packing::new(view, &servers), PoolSupply::all(&view, &servers));
+    let unneeded = (view.now >= view.state.pools.shrinking_due).then(|| shrink::find_unneeded(grown, &servers));
+    let may_replace = growth.is_empty();
     grow::carry_out(ctx, growth);
     if let Some(unneeded) = unneeded {
         ctx.state.pools.shrinking_due = ctx.now + SHRINK_EVERY;
-        shrink::carry_out(ctx, unneeded);
+        shrink::carry_out(ctx, unneeded, may_replace);
     }
 }
 
@@ -93,6 +99,28 @@ fn call(ctx: &mut LeaderContext<'_>, pool: usize, call: ProviderCall) -> TaskId 
 fn propose(ctx: &mut LeaderContext<'_>, key: String, step: PoolStep, why: String) {
     ctx.state.pools.servers.entry(key.clone()).or_default().proposed_until = ctx.now + PROPOSAL_TIME;
     ctx.propose(Change::Pool(PoolChange { key, step, why }));
+}
+
+/// Records a new server of a pool. `lifecycle` then creates it.
+fn order(ctx: &mut LeaderContext<'_>, at: usize, why: String) {
+    ctx.state.pools.last_key += 1;
+    let (fence, state) = (ctx.state.fence, &mut *ctx.state);
+    let spec = &state.pools.pools[at].spec;
+    let random =
+        [state.leadership_id, fence.incarnation, fence.term, state.pools.last_key].into_iter().fold(ctx.now.0, mix);
+    let (key, pool) = (spec.key(random), spec.name.clone());
+    if !ctx.model.pools.servers.contains_key(&key) && !ctx.model.node_names.contains_key(&key) {
+        state.pools.servers.entry(key.clone()).or_default().ordered_for = Some(at);
+        propose(ctx, key, PoolStep::Order { pool }, why);
+    }
+}
+
+/// The finalizer of SplitMix64.
+fn mix(state: u64, value: u64) -> u64 {
+    let mixed = (state ^ value).wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
 }
 
 fn report_failure(ctx: &mut LeaderContext<'_>, text: String) {

@@ -36,14 +36,16 @@ enum BinZone<'a> {
     Label(&'a str),
 }
 
+#[derive(Clone)]
 pub(super) struct Packing<'a> {
     pub view: ClusterView<'a>,
-    /// The fullest nodes come first.
+    /// In the order in which they are filled: nodes outside the pools, then the cheapest servers with replicas, the fullest first.
     pub bins: Vec<Bin<'a>>,
     added: BTreeMap<(AppId, usize), u32>,
     /// Bins before this one have refused a replica of this app and size.
     first_bins: BTreeMap<(AppId, u64, u64), usize>,
-    checks: usize,
+    /// Measures the work so far.
+    pub checks: usize,
 }
 
 /// One replica in a bin.
@@ -55,13 +57,18 @@ pub(super) struct PackedReplica {
 }
 
 impl<'a> Bin<'a> {
+    pub fn empty(labels: &'a NodeLabels, capacity: Resources) -> Self {
+        Self { node: None, labels, capacity, free: capacity, is_open: true, received: 0 }
+    }
+
     pub fn of_pool(spec: &'a PoolSpec) -> Self {
-        Self { node: None, labels: &spec.labels, capacity: spec.size, free: spec.size, is_open: true, received: 0 }
+        Self::empty(&spec.labels, spec.size)
     }
 }
 
 impl<'a> Packing<'a> {
-    /// Has a bin for each node that takes replicas, also one that is silent for a moment, and for each server that is on its way.
+    /// Has a bin for each node that takes replicas, also one that is silent for a moment, and for each server that is on its way
+    /// and not late.
     pub fn new(view: ClusterView<'a>, servers: &[Vec<ObservedServer<'a>>]) -> Self {
         let changing: BTreeSet<NodeId> =
             servers.iter().flatten().filter(|one| one.is_changing).filter_map(|one| one.node).collect();
@@ -77,20 +84,36 @@ impl<'a> Packing<'a> {
                 bins.push(Bin { node: Some(node), labels, capacity, free: status.free(), is_open, received: 0 });
             }
         }
-        // Nodes that no pool can delete are filled first.
+        // Empty servers come last, as they did in the plan that ordered them.
         bins.sort_by_cached_key(|bin| {
-            (bin.node.is_some_and(|node| view.model.pool_server_of(node).is_some()), Reverse(fullness(bin)))
+            let pool = bin.node.and_then(|node| view.pool_of(node));
+            (pool.map(|pool| (bin.free == bin.capacity, pool.cost())), Reverse(fullness(bin)))
         });
         for (pool, servers) in view.state.pools.pools.iter().zip(servers) {
-            bins.extend(
-                servers.iter().filter(|one| one.state == PoolServerState::Starting).map(|_| Bin::of_pool(&pool.spec)),
-            );
+            let starting = servers.iter().filter(|one| one.state == PoolServerState::Starting && !one.is_late);
+            bins.extend(starting.map(|_| Bin::of_pool(&pool.spec)));
         }
         Self { view, bins, added: BTreeMap::new(), first_bins: BTreeMap::new(), checks: 0 }
     }
 
     pub fn has_checks_left(&self) -> bool {
         self.checks < MAX_CHECKS
+    }
+
+    /// Counts the work of having cloned the packing.
+    pub fn count_copy(&mut self) {
+        self.checks += self.bins.len() + self.added.len() + self.first_bins.len();
+    }
+
+    pub fn reopen(&mut self, bins: &[usize]) {
+        bins.iter().for_each(|bin| self.bins[*bin].is_open = true);
+        self.first_bins.clear();
+    }
+
+    /// Removes the bins from this position on. They must be empty.
+    pub fn truncate(&mut self, length: usize) {
+        self.bins.truncate(length);
+        self.first_bins.clear();
     }
 
     /// Puts one replica into the first bin that takes it.
@@ -117,14 +140,14 @@ impl<'a> Packing<'a> {
     }
 
     /// As [`Self::place`], with one more bin. That is kept only if a replica was placed.
-    pub fn place_with(&mut self, bin: Bin<'a>, app: AppId, spec: &AppSpec, size: Resources) -> bool {
+    pub fn place_with(&mut self, bin: Bin<'a>, app: AppId, spec: &AppSpec, size: Resources) -> Option<PackedReplica> {
         self.bins.push(bin);
-        let is_placed = self.place(app, spec, size).is_some();
-        if !is_placed {
+        let placed = self.place(app, spec, size);
+        if placed.is_none() {
             self.bins.pop();
             self.first_bins.insert((app, size.cpu.0, size.memory.0), self.bins.len());
         }
-        is_placed
+        placed
     }
 
     pub fn undo(&mut self, placed: &[PackedReplica]) {
@@ -201,10 +224,10 @@ impl<'a> Packing<'a> {
         pools.iter().map(|pool| pool.spec.labels.get(&spread.by).map_or(u32::MAX, count)).collect()
     }
 
-    /// Returns how many more servers the pool's headroom needs, if its nodes also get `more` to run.
-    pub fn servers_for_headroom(&mut self, spec: &PoolSpec, more: Resources) -> u64 {
+    /// Returns the capacity that the pool's headroom lacks, if its nodes also get `more` to run.
+    pub fn missing_headroom(&mut self, spec: &PoolSpec, more: Resources) -> Resources {
         if spec.headroom == PoolHeadroom::None {
-            return 0;
+            return Resources::default();
         }
         self.checks += self.bins.len();
         let bins = self.bins.iter().filter(|bin| bin.is_open && spec.has_labels(bin.labels));
@@ -218,8 +241,7 @@ impl<'a> Packing<'a> {
             PoolHeadroom::Servers(servers) => scaled(spec.size, u64::from(servers) * 1_000),
             PoolHeadroom::Share(share) => scaled(capacity - free, share.0.into()),
         };
-        let missing = wanted - free;
-        missing.cpu.0.div_ceil(spec.size.cpu.0.max(1)).max(missing.memory.0.div_ceil(spec.size.memory.0.max(1)))
+        wanted - free
     }
 }
 

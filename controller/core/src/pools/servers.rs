@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bellows_types::NodeId;
+use bellows_types::pool::PoolSpec;
 
 use super::CREATE_ENDS_WITHIN;
 use crate::context::ClusterView;
@@ -41,6 +42,8 @@ pub struct ObservedServer<'a> {
     pub may_exist: bool,
     /// A step for it is proposed.
     pub is_changing: bool,
+    /// It is still starting, and takes much longer than usual.
+    pub is_late: bool,
 }
 
 impl ObservedServer<'_> {
@@ -52,6 +55,14 @@ impl ObservedServer<'_> {
             PoolServerState::Draining => self.is_changing,
             _ => false,
         }
+    }
+}
+
+impl<'a> ClusterView<'a> {
+    /// Returns the pool that has created a node's server, if this leader is configured with that pool.
+    pub fn pool_of(&self, node: NodeId) -> Option<&'a PoolSpec> {
+        let pools = &self.state.pools;
+        Some(&pools.pools[pools.position(&self.model.pool_server_of(node)?.pool)?].spec)
     }
 }
 
@@ -72,6 +83,7 @@ pub fn all_servers<'a>(view: &ClusterView<'a>) -> Vec<Vec<ObservedServer<'a>>> {
         node: None,
         may_exist: true,
         is_changing: true,
+        is_late: false,
     };
     for (key, progress) in status
         .servers
@@ -121,6 +133,7 @@ fn observe<'a>(view: &ClusterView<'a>, pool: &PoolStatus, key: &'a str, record: 
         node: node.map(|node| node.id),
         may_exist,
         is_changing,
+        is_late: state == PoolServerState::Starting && view.now >= record.ordered + pool.late_after(),
     }
 }
 

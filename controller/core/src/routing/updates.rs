@@ -95,6 +95,9 @@ pub(super) fn refresh_terms(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
     let mut terms = declared.map(|declared| declared.current.spec.traffic.clone()).unwrap_or_default();
     let status = ctx.state.apps.get(&app);
     terms.hold.time = status.map_or(terms.hold.time, |status| hold_time(terms.hold, status, ctx.limits));
+    if let Some(for_server) = ctx.state.pools.wait_for_server(app).filter(|_| terms.hold.covers_start) {
+        terms.hold.time = for_server + terms.hold.time.max(ctx.limits.unmeasured_start_hold);
+    }
     let starting = status.filter(|status| status.requests.held > 0).map_or(0, |status| status.counts.starting);
     let waiting = waiting_reason(&ctx.view(), app);
     let canary_share = declared.and_then(|declared| ctx.view().routed_canary_share(declared));

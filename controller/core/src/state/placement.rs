@@ -13,6 +13,8 @@ pub struct NodeRank {
     /// Crashes of this app on the node, and recent losses of the node.
     pub distrust: u32,
     pub overloaded: bool,
+    /// Its pool expects to drain it. A new replica would have to move again, or would keep the server.
+    pub unneeded: bool,
     /// Load, with a penalty for replicas of the same app, in steps of `Limits::load_step`: nodes within one step are equal.
     pub load_step: u32,
     /// Replicas of the same app there, so that a lost server takes few of them.
@@ -28,6 +30,7 @@ impl NodeRank {
             skew: u32::MAX,
             distrust: u32::MAX,
             overloaded: true,
+            unneeded: true,
             load_step: u32::MAX,
             same_app: u32::MAX,
             draw: u32::MAX,
@@ -77,4 +80,5 @@ pub struct PlacementDecision {
     pub runner_up: Option<(NodeId, Permille)>,
     /// Its load does not show this when other programs on its machine are the cause.
     pub is_runner_up_overloaded: bool,
+    pub is_runner_up_unneeded: bool,
 }

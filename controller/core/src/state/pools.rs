@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::input::NodeFacts;
 use bellows_types::pool::PoolSpec;
-use bellows_types::{AppId, AppSpec, Millis, Timestamp};
+use bellows_types::{AppId, AppSpec, Millis, NodeId, Timestamp};
 use serde::Serialize;
 
 use crate::task::TaskId;
 
-/// Until this leader has seen a server of the pool join.
+/// Until this leader has seen a server of the pool join. No server counts as late before this time.
 const UNMEASURED_BOOT: Millis = Millis(180_000);
 const MAX_DRAIN_DOUBLINGS: u32 = 6;
+/// Only prevents an overflow.
+const MAX_REPLACEMENT_DOUBLINGS: u32 = 30;
 /// After this time the provider may have been corrected, and another server is tried.
 const DELIVERY_COUNTS_FOR: Millis = Millis(3_600_000);
 const FAILURE_COUNTS_FOR: Millis = Millis(3_600_000);
@@ -30,6 +32,23 @@ pub struct PoolsStatus {
     pub last_key: u64,
     /// What the pools do for each app with unplaced replicas.
     pub notes: BTreeMap<AppId, String>,
+    /// Apps whose requests are held until a server has booted for them.
+    pub held_apps: BTreeSet<AppId>,
+    /// The servers that the pools expect to drain. New replicas avoid them.
+    pub unneeded: BTreeMap<NodeId, UnneededKind>,
+}
+
+/// Why a server is expected to be drained.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum UnneededKind {
+    /// Its replicas fit on the other nodes.
+    Now,
+    /// They fit once the servers that are starting have joined.
+    AfterBoot,
+    /// They fit if the pools at these positions add a server each, which costs less.
+    Replaceable(Vec<usize>),
+    /// They fit, but one of them must not be moved at the moment.
+    AfterWork,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -55,6 +74,8 @@ pub struct PoolStatus {
     pub unneeded_since: Vec<Timestamp>,
     /// Drains that were taken back since the last one that led to a deletion.
     pub cancelled_drains: u32,
+    /// How often cheaper servers were ordered for this pool's servers, since the last drain that led to a deletion.
+    pub replacement_attempts: u32,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -109,6 +130,16 @@ impl PoolsStatus {
         }
     }
 
+    /// Returns whether a server waits for new servers to take its replicas.
+    pub fn awaits_replacement(&self) -> bool {
+        self.unneeded.values().any(|kind| *kind == UnneededKind::AfterBoot)
+    }
+
+    /// Returns how long an app's requests may wait for the server that is booting for it.
+    pub fn wait_for_server(&self, app: AppId) -> Option<Millis> {
+        self.pools.iter().map(|pool| pool.spec.join_timeout).max().filter(|_| self.held_apps.contains(&app))
+    }
+
     /// Returns how long a server for this app may take. Zero if no pool has one.
     pub fn boot_time_for(&self, app: &AppSpec) -> Millis {
         let suited = self.pools.iter().filter(|pool| pool.spec.suits(app));
@@ -120,6 +151,16 @@ impl PoolStatus {
     /// The real placement may not fit where the planned one did. Each attempt restarts replicas, so attempts become rarer.
     pub fn wait_before_drain(&self) -> Millis {
         Millis(self.spec.unneeded_after.0 << self.cancelled_drains.min(MAX_DRAIN_DOUBLINGS))
+    }
+
+    /// Cheaper servers may turn out not to hold the replicas, and are then deleted again. So these attempts become rarer too.
+    pub fn wait_before_replacement(&self) -> Millis {
+        Millis(self.spec.unneeded_after.0 << self.replacement_attempts.min(MAX_REPLACEMENT_DOUBLINGS))
+    }
+
+    /// Returns the time from its order after which a server is late, and other pools are tried.
+    pub fn late_after(&self) -> Millis {
+        self.boot_time.map_or(UNMEASURED_BOOT, |took| (took + took).max(UNMEASURED_BOOT))
     }
 
     /// Other pools come first meanwhile. Its pause alone is shorter than the time that the next pool needs to fail.

@@ -12,7 +12,7 @@ use super::View;
 use crate::context::ClusterView;
 use crate::pools::servers::{NodesWithData, ObservedServer, PoolServerState, all_servers, creation_failure};
 use crate::pools::why_pinned;
-use crate::state::pools::PoolStatus;
+use crate::state::pools::{PoolStatus, UnneededKind};
 
 /// A cloud's list may lag behind.
 const LISTED_WITHIN: bellows_types::Millis = bellows_types::Millis(30_000);
@@ -96,21 +96,14 @@ fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, serve
     });
     match (server.state, pinned) {
         (_, Some(why)) => format!("it stays, because {why}"),
+        (PoolServerState::Starting, _) if server.is_late => {
+            format!("requested {age} ago, so other pools are tried; it has {} to join", pool.spec.join_timeout)
+        }
         (PoolServerState::Starting, _) => format!("requested {age} ago; it has {} to join", pool.spec.join_timeout),
         (PoolServerState::Failed, _) => {
             server.record.and_then(|record| creation_failure(view, pool, server.key, record)).unwrap_or_default()
         }
-        (PoolServerState::Active, _) => match pool.unneeded_since.first() {
-            Some(_) if pool.current_listing().is_none() || view.model.is_deletion_paused() => {
-                "the pool has more than it needs, and may not delete any now".to_owned()
-            }
-            Some(since) => format!(
-                "the pool has {} more than it needs, and drains the emptiest within {}",
-                pool.unneeded_since.len(),
-                *since + pool.wait_before_drain() - view.now
-            ),
-            None => "it is needed for replicas, a `spread`, `headroom` or `min`".to_owned(),
-        },
+        (PoolServerState::Active, _) => detail_of_active(view, pool, server.node),
         (PoolServerState::Cordoned, _) => "it stays while it is cordoned".to_owned(),
         (PoolServerState::Draining, _) => {
             format!("it is deleted when its replicas and clients are gone; replicas left: {replicas}")
@@ -132,6 +125,31 @@ fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, serve
             .unwrap_or_else(|| "the provider has yet to drop it from its list".to_owned()),
         (PoolServerState::Foreign, _) => {
             "the pool has no record of it: it counts for `max`, and is never deleted".to_owned()
+        }
+    }
+}
+
+fn detail_of_active(view: &ClusterView<'_>, pool: &PoolStatus, node: Option<NodeId>) -> String {
+    let kind = node.and_then(|node| view.state.pools.unneeded.get(&node));
+    // The newest entry gives the longest wait.
+    let since = pool.unneeded_since.last().copied().unwrap_or(view.now);
+    match kind {
+        None => "it is needed for replicas, a `spread`, `headroom` or `min`".to_owned(),
+        Some(_) if pool.current_listing().is_none() || view.model.is_deletion_paused() => {
+            "it is not needed, but the pool may not delete any server now".to_owned()
+        }
+        Some(UnneededKind::Now | UnneededKind::AfterWork) => {
+            format!("it is not needed, and is drained within {}", since + pool.wait_before_drain() - view.now)
+        }
+        Some(UnneededKind::AfterBoot) => "it is not needed once the starting servers have joined".to_owned(),
+        Some(UnneededKind::Replaceable(pools)) => {
+            let mut names: Vec<&str> = pools.iter().map(|at| &*view.state.pools.pools[*at].spec.name).collect();
+            names.dedup();
+            format!(
+                "cheaper servers of pool {} can replace it, and are requested in {} at the earliest",
+                names.join(" and "),
+                pool.unneeded_since.first().copied().unwrap_or(view.now) + pool.wait_before_replacement() - view.now
+            )
         }
     }
 }

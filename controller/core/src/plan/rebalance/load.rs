@@ -91,13 +91,6 @@ impl Projection<'_> {
         self.view.now < self.balance(node).skipped_until
     }
 
-    /// Its pool has more servers than it needs, and drains the emptiest ones.
-    fn may_be_deleted(&self, node: NodeId) -> bool {
-        let pools = &self.view.state.pools;
-        let position = self.view.model.pool_server_of(node).and_then(|server| pools.position(&server.pool));
-        position.is_some_and(|at| !pools.pools[at].unneeded_since.is_empty())
-    }
-
     /// The pool would order another server for such a move.
     fn would_use_headroom(&self, from: NodeId, to: NodeId) -> bool {
         let counts_for = |pool: &PoolSpec, node| {
@@ -182,7 +175,7 @@ pub(super) fn fill_underused(projection: &mut Projection<'_>) {
         let is_underused = reserved * 2 < average && projection.has_lasted(balance.underused_since, UNDERUSED_FOR);
         (is_underused || projection.view.now < balance.fills_until)
             && !projection.is_skipped(*node)
-            && !projection.may_be_deleted(*node)
+            && !projection.view.state.pools.unneeded.contains_key(node)
     };
     let mut emptiest: BTreeSet<_> = fullest.iter().filter(is_due).map(|(reserved, node)| (reserved.0, *node)).collect();
     let (mut movable, mut unhelped) = (BTreeMap::new(), Vec::new());

@@ -77,6 +77,7 @@ pub(super) struct Projection<'a> {
     /// The part of `zones` that is in standby.
     standby_zones: BTreeMap<(AppId, SpreadDomain<'a>), u32>,
     checks: u32,
+    awaits_replacement: bool,
 }
 
 /// Returns the share of CPU or memory in millionths, whichever is larger. Thousandths would not tell small replicas apart.
@@ -122,6 +123,7 @@ impl<'a> Projection<'a> {
         Self {
             view,
             scope,
+            awaits_replacement: view.state.pools.awaits_replacement(),
             nodes,
             moves: Vec::new(),
             unhelped: Vec::new(),
@@ -211,7 +213,10 @@ impl<'a> Projection<'a> {
         let arrived = self.arrived.get(&(app, to)).copied().unwrap_or(0);
         let load = node.load_with(replica.observed.used);
         let size = placed_resources(view, app, declared.serving());
+        // A server that has just joined may be meant for the replicas of a more expensive one.
+        let is_promised = self.awaits_replacement && status.replicas.is_empty() && view.pool_of(to).is_some();
         to != replica.node
+            && !is_promised
             && size.fits(&node.free)
             && most.is_none_or(|most| load < most && !status.is_overloaded(load))
             && spec.max_per_node.is_none_or(|limit| view.replicas_on(app, to) + arrived < limit)
