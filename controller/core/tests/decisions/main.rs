@@ -30,6 +30,7 @@ mod new_servers;
 mod notices;
 mod paused_leader;
 mod placement;
+mod pool_prices;
 mod pools;
 mod ports;
 mod preempted_workers;
