@@ -24,6 +24,7 @@ pub(super) struct SimulatedCloud {
     pub deleted: u64,
     /// Share of the calls that fail, or take long.
     pub fault_permille: u64,
+    pub is_spot_out_of_stock: bool,
     pub violations: Vec<String>,
     /// With their end and their start.
     calls: BTreeMap<TaskId, (Timestamp, Timestamp, PoolSpec, ProviderCall)>,
@@ -39,6 +40,7 @@ impl SimulatedCloud {
             created: BTreeSet::new(),
             deleted: 0,
             fault_permille: 0,
+            is_spot_out_of_stock: false,
             violations: Vec::new(),
             calls: BTreeMap::new(),
             unlisted: BTreeSet::new(),
@@ -74,6 +76,9 @@ impl SimulatedCloud {
                 self.unlisted.remove(&pool.name);
                 let own = self.servers.iter().filter(|(_, server)| server.pool.name == pool.name);
                 return Some((id, TaskResult::Listed(own.map(|(key, _)| key.clone()).collect())));
+            }
+            ProviderCall::Create(_) if pool.is_spot && self.is_spot_out_of_stock => {
+                return Some((id, TaskResult::Failed("out of stock".to_owned())));
             }
             ProviderCall::Create(key) if has_effect => {
                 let joins_at = (!self.random.permille(self.fault_permille)).then_some(began + BOOT_TIME);

@@ -32,6 +32,8 @@ pub(super) struct ElasticCluster {
     pub reasons: BTreeMap<String, u64>,
     /// Started by rebalancing.
     pub moves: u64,
+    /// Servers that were ordered to replace more expensive ones.
+    pub replacements: u64,
     /// The leader fails when it has made this many more proposals. Whether the last one is committed comes second.
     pub fails_after: Option<(u64, bool)>,
     pub term: u64,
@@ -53,6 +55,7 @@ impl ElasticCluster {
             queue: SimulatedQueue::default(),
             reasons: BTreeMap::new(),
             moves: 0,
+            replacements: 0,
             fails_after: None,
             term: 1,
             routes: BTreeMap::new(),
@@ -129,6 +132,7 @@ impl ElasticCluster {
             self.cloud.violations.push(format!("a count fell without a value: {}", event.reason.text));
         }
         self.moves += u64::from(event.reason.text.starts_with("it moves to"));
+        self.replacements += u64::from(event.reason.text.contains("cheaper servers can replace"));
         *self.reasons.entry(event.reason.code).or_default() += 1;
     }
 

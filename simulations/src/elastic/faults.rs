@@ -1,4 +1,4 @@
-//! Two pools under random faults: leaders fail between two steps, the provider fails, servers vanish, disks fill,
+//! Two or three pools under random faults: leaders fail between two steps, the provider fails, servers vanish, disks fill,
 //! a queue cannot be read, and the load keeps changing.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use bellows_types::app::metrics::SourceOptions;
 use bellows_types::app::{
     Autoscaling, DisruptionBudget, MetricPolicy, MetricSource, MetricValue, Scale, ScheduleWindow, Spread, WhenFull,
 };
-use bellows_types::pool::{PoolHeadroom, PoolSpec};
+use bellows_types::pool::{HourlyPrice, PoolHeadroom, PoolSpec};
 use bellows_types::{AppSpec, Millis};
 
 use super::cloud::CloudServer;
@@ -44,7 +44,7 @@ pub fn run_with_faults(seed: u64) -> Result<FaultRunCounts, String> {
     let mut random = RandomStream::new(seed, "elastic");
     let zone = |name: &str| BTreeMap::from([("zone".to_owned(), name.to_owned())]);
     let headroom = random.pick(&[PoolHeadroom::None, PoolHeadroom::Servers(1)]).unwrap_or_default();
-    let pools = vec![
+    let mut pools = vec![
         PoolSpec {
             labels: zone("a").into_iter().chain([("kind".to_owned(), "small".to_owned())]).collect(),
             headroom,
@@ -52,6 +52,9 @@ pub fn run_with_faults(seed: u64) -> Result<FaultRunCounts, String> {
         },
         PoolSpec { labels: zone("b"), min: 1, ..pool("large", 8, 20) },
     ];
+    if seed % 3 == 2 {
+        add_prices_and_spot_pool(&mut pools);
+    }
     let mut cluster = ElasticCluster::new(seed, pools.clone());
     cluster.join("node-1", room_for(8), zone("a"));
     cluster.join("node-2", room_for(8), zone("b"));
@@ -78,6 +81,13 @@ pub fn run_with_faults(seed: u64) -> Result<FaultRunCounts, String> {
         interrupted_jobs: jobs.interrupted.len() as u64,
         reasons: cluster.reasons,
     })
+}
+
+/// The spot pool offers the servers of the first pool at a third of the price.
+fn add_prices_and_spot_pool(pools: &mut Vec<PoolSpec>) {
+    pools.iter_mut().for_each(|pool| pool.price = Some(HourlyPrice(3 * pool.cost())));
+    let (labels, price) = (pools[0].labels.clone(), Some(HourlyPrice(pools[0].cost() / 3)));
+    pools.push(PoolSpec { labels, price, is_spot: true, ..pool("spot", 4, 20) });
 }
 
 /// With `is_read`, agents read the worker's metric. Otherwise it is pushed.

@@ -13,8 +13,10 @@ mod growing_memory;
 mod jobs;
 mod large_wakes;
 mod queue;
+mod replacements;
 mod requests;
 mod scenarios;
+mod spot;
 mod traffic;
 mod volume_releases;
 
@@ -26,5 +28,7 @@ pub use faults::{FaultRunCounts, run_with_faults};
 pub use full_releases::release_on_full_cluster;
 pub use growing_memory::run_with_growing_memory;
 pub use large_wakes::wake_beside_small_servers;
+pub use replacements::replace_after_peak;
 pub use scenarios::{EvenOutcome, PoolCycleOutcome, PoolReplayOutcome, even_out, grow_and_shrink, replay_with_pool};
+pub use spot::{ReturnToSpotOutcome, SpotReplayOutcome, replay_with_spot_servers, return_to_spot_servers};
 pub use volume_releases::{VolumeReleaseCounts, resize_apps_with_volumes};

@@ -49,7 +49,7 @@ pub(super) fn policy(min: u32, max: u32) -> Autoscaling {
     }
 }
 
-fn web_app(min: u32) -> AppSpec {
+pub(super) fn web_app(min: u32) -> AppSpec {
     let policies = vec![ScalingPolicy::Concurrency { target: CONCURRENCY_TARGET }];
     AppSpec { scale: Scale::Auto(Autoscaling { policies, ..policy(min, 1_000) }), ..fixed_app("web", 0) }
 }

@@ -48,7 +48,7 @@ impl RequestFlow {
         &mut self,
         cluster: &mut ElasticCluster,
         requests: u64,
-        mut each_second: impl FnMut(&ElasticCluster),
+        mut each_second: impl FnMut(&mut ElasticCluster),
     ) {
         for second in 0..60 {
             let mean = requests * (second + 1) / 60 - requests * second / 60;

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use bellows_sim::elastic::{
-    even_out, grow_and_shrink, release_on_full_cluster, replay_with_pool, resize_apps_with_volumes, run_with_faults,
-    run_with_growing_memory, wake_beside_small_servers,
+    even_out, grow_and_shrink, release_on_full_cluster, replace_after_peak, replay_with_pool, replay_with_spot_servers,
+    resize_apps_with_volumes, return_to_spot_servers, run_with_faults, run_with_growing_memory,
+    wake_beside_small_servers,
 };
 use bellows_types::pool::PoolHeadroom;
 
@@ -78,6 +79,28 @@ fn a_pool_with_headroom_follows_a_wave_of_requests() {
         outcome.late * 1_000 < outcome.requests && outcome.server_seconds * 2 < outcome.peak_server_seconds,
         "{outcome:?}"
     );
+}
+
+#[test]
+fn spot_servers_of_three_sizes_follow_a_wave_at_nearly_the_lowest_cost() {
+    let outcome = replay_with_spot_servers(&[wave(180, 10_000, 200_000), vec![10_000; 60]].concat(), 1);
+    assert!(outcome.late * 1_000 < outcome.requests && outcome.reclaimed > 0, "{outcome:?}");
+    assert!(outcome.cost * 10 <= outcome.cheapest_cost * 13, "{outcome:?}");
+}
+
+#[test]
+fn load_returns_to_spot_servers_and_then_stays() {
+    let outcome = return_to_spot_servers(100_000, 3);
+    assert!(outcome.minutes.is_some_and(|minutes| minutes <= 45), "{outcome:?}");
+    assert_eq!((outcome.late, outcome.later_replacements), (0, 0), "{outcome:?}");
+}
+
+#[test]
+fn replacements_lose_no_replica_and_cease() {
+    let run = |seed| replace_after_peak(seed).unwrap_or_else(|problem| panic!("seed {seed}: {problem}"));
+    // 194 and 288: rebalancing would fill the new servers. 548 and 595: the order in which servers are filled matters.
+    let replacements: u64 = (0..20).chain([194, 288, 548, 595]).map(run).sum();
+    assert!(replacements > 50, "{replacements}");
 }
 
 #[test]

@@ -59,6 +59,8 @@ enum ElasticPart {
     Day,
     /// A week of the World Cup with a pool
     Week,
+    /// That week with three server sizes and spot servers, and a day of constant load
+    Spot,
     /// Rebalancing and a pool with many nodes
     Large,
     /// Pools under random faults
@@ -80,6 +82,7 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
             ElasticPart::Even => until_interrupted(even::run(globals)).await?,
             ElasticPart::Day => simulated::day(),
             ElasticPart::Week => simulated::week(arguments.trace.as_deref())?,
+            ElasticPart::Spot => simulated::spot(arguments.trace.as_deref())?,
             ElasticPart::Large => simulated::large(arguments.nodes),
             ElasticPart::Faults => simulated::faults(arguments.seeds),
         });

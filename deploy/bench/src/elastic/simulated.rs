@@ -3,8 +3,11 @@
 use std::path::Path;
 
 use bellows_cli::failure::Failure;
-use bellows_sim::elastic::{EvenOutcome, even_out, grow_and_shrink, replay_with_pool, run_with_faults};
-use bellows_types::pool::PoolHeadroom;
+use bellows_sim::elastic::{
+    EvenOutcome, even_out, grow_and_shrink, replay_with_pool, replay_with_spot_servers, return_to_spot_servers,
+    run_with_faults,
+};
+use bellows_types::pool::{HourlyPrice, PoolHeadroom};
 
 use crate::rows::Row;
 
@@ -81,6 +84,40 @@ pub fn week(trace: Option<&Path>) -> Result<Vec<Row>, Failure> {
             ),
             Row::new(name("late"), 100.0 * outcome.late as f64 / outcome.requests as f64, "%").at_most(0.1),
             Row::new(name("servers ordered"), outcome.servers_created as f64, "servers"),
+        ]);
+    }
+    Ok(rows)
+}
+
+pub fn spot(trace: Option<&Path>) -> Result<Vec<Row>, Failure> {
+    let minutes = trace.map(read_week).transpose()?;
+    let outcome = return_to_spot_servers(100_000, 24);
+    let name = |what: &str| format!("simulated, constant load, spot servers are in stock again: {what}");
+    let mut rows = vec![
+        Row::new(name("only spot servers after"), outcome.minutes.map_or(f64::INFINITY, |count| count as f64), "min"),
+        Row::new(name("late"), outcome.late as f64, "requests").at_most(0.0),
+        Row::new(name("replacements in hours 3 to 24"), outcome.later_replacements as f64, "servers").at_most(0.0),
+    ];
+    let Some(minutes) = minutes else {
+        rows.push(Row::new("World Cup week with spot servers: not measured without --trace", f64::NAN, ""));
+        return Ok(rows);
+    };
+    for (headroom, title) in [(1, "headroom: 1"), (0, "no headroom")] {
+        let outcome = replay_with_spot_servers(&minutes, headroom);
+        let name = |what: &str| format!("simulated, World Cup week with spot servers, {title}: {what}");
+        let money = |millionths: u64| millionths as f64 / HourlyPrice::UNIT as f64;
+        rows.extend([
+            Row::new(name("cost"), money(outcome.cost), "").at_most_times(
+                "the cheapest fleet for each minute",
+                money(outcome.cheapest_cost),
+                1.3,
+            ),
+            Row::new(name("cost"), money(outcome.cost), "")
+                .beside("that for each minute's mean number of replicas", money(outcome.cheapest_cost_of_mean)),
+            Row::new(name("late"), 100.0 * outcome.late as f64 / outcome.requests as f64, "%").at_most(0.1),
+            Row::new(name("servers ordered"), outcome.servers_created as f64, "servers"),
+            Row::new(name("of those as replacements"), outcome.replacements as f64, "servers"),
+            Row::new(name("reclaimed"), outcome.reclaimed as f64, "servers"),
         ]);
     }
     Ok(rows)
