@@ -4,6 +4,7 @@
 //! performs them), [`handle`] (the API), then `kernel` and `net`.
 
 pub mod bench;
+pub mod check;
 pub mod handle;
 mod heap;
 mod kernel;

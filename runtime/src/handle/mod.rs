@@ -128,6 +128,7 @@ impl Runtime {
     }
 
     /// Probes the kernel's features, without a runtime. `images` is the directory for images; it may not exist yet.
+    /// [`crate::check::run`] also starts containers.
     pub fn check(images: &Path) -> Vec<Feature> {
         crate::probe::features(images)
     }
@@ -324,6 +325,11 @@ impl Runtime {
     /// Names a firewall of another program that drops the egress of containers, then ": " and the remedy.
     pub fn egress_problem(&self) -> Option<String> {
         self.slots.factory().networks.egress_problem()
+    }
+
+    /// Returns why containers cannot call other apps, although [`RuntimeConfig::app_range`] is set.
+    pub(crate) fn calls_problem(&self) -> Option<&str> {
+        self.slots.factory().networks.calls_problem()
     }
 
     /// Sets the ports of an app's virtual address to which connections of all containers fail at once. Port 0 stands for all.

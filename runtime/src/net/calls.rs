@@ -16,7 +16,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt};
 use super::subnet::{Ipv4Subnet, netmask};
 use crate::kernel::sk_lookup;
 
-const BPF_ROOT: &str = "/sys/fs/bpf";
+pub const BPF_ROOT: &str = "/sys/fs/bpf";
 const PINS: &str = "/sys/fs/bpf/bellows";
 /// The sockets must be bound, and their port is then not available to the container.
 const PORT: u16 = 1;

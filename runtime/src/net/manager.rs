@@ -44,6 +44,8 @@ pub struct NetworkManager {
     /// Part of link names, see [`link_name`].
     generation: AtomicU16,
     apps: Option<AppAddresses>,
+    /// Why [`Self::capture_calls`] has failed.
+    calls_problem: Option<String>,
     /// Pins of earlier processes, by the inode of their namespace.
     earlier_pins: BTreeMap<u64, PathBuf>,
     /// Until their containers are adopted.
@@ -65,6 +67,7 @@ impl NetworkManager {
             firewall,
             generation,
             apps: None,
+            calls_problem: None,
             earlier_pins: BTreeMap::new(),
             inherited: Mutex::default(),
         })
@@ -86,9 +89,14 @@ impl NetworkManager {
         match probe.and_then(attach) {
             Ok(apps) => self.apps = Some(apps),
             Err(error) => {
-                tracing::error!(%error, "replicas on this node cannot call other apps: the kernel needs BPF with sk_lookup and sockmap")
+                tracing::error!(%error, "replicas on this node cannot call other apps: the kernel needs BPF with sk_lookup and sockmap");
+                self.calls_problem = Some(format!("cannot attach the BPF program: {error}"));
             }
         }
+    }
+
+    pub fn calls_problem(&self) -> Option<&str> {
+        self.calls_problem.as_deref()
     }
 
     pub fn set_refused_ports(&self, address_number: u32, ports: &[u16]) -> Result<(), NetError> {

@@ -33,13 +33,13 @@ mod takeover;
 mod targets;
 
 pub use crate::kernel::sk_lookup::DOCKER_NAME_SERVER;
-pub use calls::{CallCapture, CallSockets, InheritedCallSockets};
+pub use calls::{BPF_ROOT, CallCapture, CallSockets, InheritedCallSockets};
 pub use connections::tcp_connections;
 pub use container::ContainerNetwork;
 pub use diag::{is_listening, is_listening_here};
 pub use dial::{INGRESS_ADDRESS, bind_to_ingress_address, bytes_acknowledged, connect, snmp_value, socket_in};
 pub use error::NetError;
-pub use firewall::{chains_that_block_egress, chains_that_drop_by_default, try_rules};
+pub use firewall::{chains_that_block_egress, chains_that_drop_by_default, try_ending_connections, try_rules};
 pub use manager::NetworkManager;
 pub use netlink::Netlink;
 pub use other_firewalls::{ChainManager, DroppingChain};

@@ -38,7 +38,7 @@ pub fn rows(images: &Path) -> Vec<Probed> {
             required(
                 "id-mapped mounts on the file system with the images",
                 "sharing an unpacked image between containers",
-                "put the images on ext4, xfs or btrfs (--store)",
+                "Linux 5.12 or newer; put the images on ext4, xfs or btrfs (--store)",
             ),
             idmapped_images(images),
         ),

@@ -22,7 +22,7 @@ pub struct Feature {
     pub needed_for: String,
     /// What does not work, or works differently, without it.
     pub without: String,
-    /// How to get a required feature; empty for optional ones.
+    /// How to get it. Empty for an optional feature that only a newer kernel has.
     pub mend: String,
     /// Whether the runtime cannot work without it.
     pub required: bool,

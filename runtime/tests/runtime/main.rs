@@ -13,6 +13,7 @@ mod remote_runtime;
 mod support;
 
 mod adoption;
+mod check;
 mod containers;
 mod endurance;
 mod escape;
