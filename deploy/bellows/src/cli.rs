@@ -305,6 +305,7 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Dev(arguments) => dev::run(arguments, globals),
         Command::DemoBurst(arguments) => client(verbs::demo_burst::run(arguments, globals)),
         Command::Controller(arguments) => server(verbs::controller::run(arguments, globals)),
+        Command::Agent(arguments) if arguments.check => verbs::agent_check::run(&arguments.check_config(), globals),
         Command::Agent(arguments) => server(verbs::agent::run(*arguments, globals)),
         Command::Apply(arguments) => client(verbs::apply::run(arguments, globals)),
         Command::Scale(arguments) => client(verbs::scale::run(arguments, globals)),

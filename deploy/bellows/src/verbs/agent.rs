@@ -1,21 +1,21 @@
 //! `bellows agent`.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bellows_agent::{Agent, AgentConfig, HealthAddress, Links, NodeIngress, ReplicaShutdown};
 use bellows_ingress::{IngressConfig, ProxyRange, TlsConfig, TrustedProxies};
 use bellows_runtime::Runtime;
+use bellows_runtime::check::CheckConfig;
 use bellows_runtime::handle::LauncherCommand;
-use bellows_runtime::handle::{Capacity, Feature, Ipv4Subnet};
+use bellows_runtime::handle::{Capacity, Ipv4Subnet};
 use bellows_types::ports::{AGENT_METRICS_PORT, HEALTH_PORT, INGRESS_PORT, INGRESS_TLS_PORT};
 use clap::Args;
 use serde_json::json;
 
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::output::Table;
 use crate::signals::ShutdownSignals;
 use crate::{dev, execution, logging, output, units};
 
@@ -27,7 +27,7 @@ connections. To remove a server, run `bellows drain NODE --wait`, then `bellows 
 Examples:
   bellows agent --controller 10.0.0.5:7400 --token \"$TOKEN\" --label zone=a
   bellows agent --controller 10.0.0.5:7400              after the first start; --state has the node's certificate
-  bellows agent --check                                 check this server's kernel
+  bellows agent --check                                 check that this server can run replicas
   bellows agent --name small --cpu 500m --memory 256Mi --controller 10.0.0.5:7400 --token \"$TOKEN\"
 
 Logs go to stderr. $BELLOWS_LOG sets the level, for example BELLOWS_LOG=debug.
@@ -142,9 +142,9 @@ pub struct AgentArgs {
     #[arg(long = "name-server", value_name = "ADDRESS")]
     name_servers: Vec<IpAddr>,
 
-    /// Check this server's kernel and exit; exit code 1 if a required feature is missing
+    /// Check this server by starting test containers, and exit; exit code 1 if a required feature is missing
     #[arg(long)]
-    check: bool,
+    pub check: bool,
 
     /// Stop the replicas and the ingress that a stopped agent with these flags has left, remove their networks and cgroups, and exit
     #[arg(long, conflicts_with = "check")]
@@ -198,9 +198,6 @@ fn label(text: &str) -> Result<(String, String), String> {
 }
 
 pub async fn run(arguments: AgentArgs, globals: &Globals) -> Result<(), Failure> {
-    if arguments.check {
-        return print_check(&Runtime::check(store_path(&arguments)), globals);
-    }
     execution::require_root("`bellows agent`")?;
     if arguments.clean_up {
         let ended = clean_up(arguments)?;
@@ -214,7 +211,7 @@ pub async fn run(arguments: AgentArgs, globals: &Globals) -> Result<(), Failure>
             &format!("ingress processes stopped: {ended}"),
         );
     }
-    dev::require_kernel(&Runtime::check(store_path(&arguments)))?;
+    dev::require_kernel(&Runtime::check(&store_path(&arguments)))?;
     logging::start();
     let mut signals = ShutdownSignals::install()?;
     let config = config(arguments)?;
@@ -238,9 +235,16 @@ pub fn clean_up(arguments: AgentArgs) -> Result<usize, Failure> {
     bellows_agent::clean_up(config).map_err(|error| Failure::from_error(&error))
 }
 
-/// The default store, `images` in the state folder, is on the same file system as the state folder.
-fn store_path(arguments: &AgentArgs) -> &Path {
-    arguments.store.as_deref().unwrap_or(&arguments.state)
+fn store_path(arguments: &AgentArgs) -> PathBuf {
+    arguments.store.clone().unwrap_or_else(|| arguments.state.join("images"))
+}
+
+impl AgentArgs {
+    /// Returns what a check of the server tries for an agent with these flags.
+    pub fn check_config(&self) -> CheckConfig {
+        let launcher = LauncherCommand::of_this_executable();
+        CheckConfig { state: self.state.clone(), images: store_path(self), uid_base: self.uid_base, launcher }
+    }
 }
 
 /// Leaves the replicas running for the next agent.
@@ -263,6 +267,7 @@ fn print_ready(agent: &Agent, globals: &Globals) -> Result<(), Failure> {
 
 fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
     let ingress = node_ingress(&arguments);
+    let store = store_path(&arguments);
     let name = arguments.name.map_or_else(host_name, Ok)?;
     let capacity = arguments.cpu.zip(arguments.memory);
     let links = match arguments.links {
@@ -284,7 +289,7 @@ fn config(arguments: AgentArgs) -> Result<AgentConfig, Failure> {
         LinkAddress::Off => None,
     };
     Ok(AgentConfig {
-        store: arguments.store.unwrap_or_else(|| arguments.state.join("images")),
+        store,
         state: arguments.state,
         controllers: arguments.controllers,
         token: arguments.token,
@@ -341,37 +346,6 @@ fn node_ingress(arguments: &AgentArgs) -> NodeIngress {
 fn host_name() -> Result<String, Failure> {
     let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
     name.ok_or_else(|| Failure::failed("this server's host name is not UTF-8").hint("set a name with --name"))
-}
-
-fn print_check(features: &[Feature], globals: &Globals) -> Result<(), Failure> {
-    if globals.json() {
-        output::json(&features.iter().map(feature).collect::<Vec<_>>())?
-    } else {
-        table(features)?
-    }
-    dev::require_kernel(features)
-}
-
-fn feature(one: &Feature) -> serde_json::Value {
-    json!({
-        "feature": one.feature,
-        "found": one.found.is_ok(),
-        "why": one.found.as_ref().err(),
-        "how": one.found.as_ref().ok(),
-        "needed_for": one.needed_for,
-        "without": one.without,
-        "mend": one.mend,
-        "required": one.required,
-    })
-}
-
-fn table(features: &[Feature]) -> Result<(), Failure> {
-    let mut table = Table::new(&["FEATURE", "FOUND", "NEEDED FOR", "WITHOUT IT"]);
-    for one in features {
-        let found = one.found.as_ref().map_or_else(|why| format!("no: {why}"), String::clone);
-        table.row(vec![one.feature.to_string(), found, one.needed_for.to_string(), one.without.to_string()]);
-    }
-    table.print("There are no features to check.")
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod agent;
+pub mod agent_check;
 pub mod apply;
 mod apply_project;
 pub mod apps;

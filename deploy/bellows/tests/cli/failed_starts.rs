@@ -141,6 +141,22 @@ fn missing_kernel_features() {
     assert!(table.out.contains("no container starts"), "{table:?}");
 }
 
+/// Gives the command an empty `/etc`, `/usr/local` and `/var/lib`, and a systemd that never gets a call.
+#[test]
+fn an_agent_is_not_installed_where_no_container_starts() {
+    isolation::own_network();
+    let script = "for folder in /run /etc /usr/local /var/lib; do mount -t tmpfs none $folder || exit; done
+        mkdir -p /run/systemd/system && echo 'BELLOWS_FLAGS=--uid-base 4294967295' > /etc/bellows-agent.env
+        PATH=/nonexistent /proc/self/fd/3 install agent --controller 127.0.0.1:1 --token x; code=$?
+        find /etc /usr/local /var/lib -mindepth 1; cat /etc/bellows-agent.env; exit $code";
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--mount", "sh", "-c", &format!("exec 3< \"$0\"\n{script}"), env!("CARGO_BIN_EXE_bellows")]);
+    unshare.stdin(Stdio::null());
+    let refused = outcome(unshare);
+    check(&refused, 1, &["nothing was installed: this server cannot run replicas"]);
+    assert_eq!(refused.out, "/etc/bellows-agent.env\nBELLOWS_FLAGS=--uid-base 4294967295\n");
+}
+
 #[test]
 fn two_devs_in_one_folder() {
     isolation::own_network();

@@ -99,6 +99,38 @@ cat $(find /sys/fs/cgroup -path '*bellows-*/s*/memory.swap.current') | awk '$1 >
 kill -INT $! && wait $!; echo \"ended with $?\"; tail -5 /tmp/log
 ";
 
+/// The guest has no `modprobe`, so a module stays missing. `step` prints the exit code and the missing features.
+const MISSING_MODULES: &str = "
+mkdir -p /tmp/lib /run/systemd/system && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN
+step() { bellows agent --check > /tmp/out 2>&1; echo \"$1: $?\"; grep ' no: ' /tmp/out | sed \"s/  .*//; s/^/$1 lacks /\"; grep -v '  ' /tmp/out; }
+rmmod nft_masq loop && step optional
+insmod /lib/m/nft_masq.ko && insmod /lib/m/loop.ko && step all
+echo \"proven: $(grep -cE '^(starting a|redirecting|connection tracking|ext4 on|reclaiming).*  yes  ' /tmp/out)\"
+rmmod overlay && step required
+bellows install agent --controller 127.0.0.1:7400 --token t 2>&1 | grep -o -e 'nothing was installed' -e 'modprobe overlay'
+echo \"left: $(find /var/lib /etc /usr/local /sys/fs -name '*bellows*' | grep -c .) files, $(losetup -a | grep -c .) loop devices\"
+";
+
+#[test(slow)]
+fn the_check_names_the_modules_that_a_kernel_lacks() {
+    let bellows = bellows();
+    let folder = bellows.parent().unwrap_or(Path::new("/")).display().to_string();
+    let mut programs = ["mkfs.ext4", "e2fsck", "resize2fs"].map(needs::program).into_iter().chain([bellows]);
+    let guest = packed(programs.try_fold(guest(), |guest, path| guest.program(&path)));
+    let lines = [
+        "optional: 0",
+        "optional lacks connection tracking and NAT",
+        "optional lacks ext4 on loop devices",
+        "all: 0",
+        "proven: 5",
+        "required: 1",
+        "nothing was installed",
+        "modprobe overlay",
+        "left: 0 files, 0 loop devices",
+    ];
+    expect(guest, &MISSING_MODULES.replace("BIN", &folder), &lines);
+}
+
 #[test(slow)]
 fn standby_works_with_cgroup_v2() {
     let lines = ["running answers 2", "running was kept", "frozen answers 2", "frozen was kept", "2 use swap"];

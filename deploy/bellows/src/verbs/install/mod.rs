@@ -7,16 +7,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bellows_image::files::replace_file;
-use clap::Args;
+use clap::{ArgMatches, Args, FromArgMatches};
 
 use self::service::{EXECUTABLE, FLAGS_SETTING, ServiceRole, file_failure, require_systemd};
+use super::agent::AgentArgs;
+use super::agent_check;
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::output;
+use crate::{execution, output};
 
 const AFTER: &str = "\
 Copies this executable to /usr/local/bin, writes the unit and /etc/bellows-ROLE.env, and starts or restarts the service. With the Debian package it \
-only writes the settings and starts it. Run it from a newer executable to upgrade: settings that are not given stay, and replicas keep running.
+only writes the settings and starts it. For an agent it first runs `bellows agent --check`, and changes nothing if that fails. Run it from a newer executable to upgrade: settings that are not given stay, and replicas keep running.
 
 Examples:
   bellows install controller -- --advertise 10.0.0.5
@@ -46,7 +48,7 @@ pub struct InstallArgs {
 
 /// `commands` checks the flags before anything is written.
 pub fn run(arguments: InstallArgs, commands: clap::Command, globals: &Globals) -> Result<(), Failure> {
-    check_flags(&arguments, commands)?;
+    parse_flags(arguments.role, arguments.flags.iter().map(String::as_str), commands.clone())?;
     let (role, service) = (arguments.role, arguments.role.service());
     let root = arguments.root.as_deref().unwrap_or(Path::new("/"));
     let starts = arguments.root.is_none();
@@ -54,6 +56,9 @@ pub fn run(arguments: InstallArgs, commands: clap::Command, globals: &Globals) -
         require_systemd(format!("let its init system run `bellows {}`", role.command()))?;
     }
     let settings = settings(&arguments, &role.read_settings(root)?)?;
+    if starts && role == ServiceRole::Agent {
+        check_server(&settings, commands)?;
+    }
     write(&root.join(role.settings_path()), settings.as_bytes(), 0o600)?;
     if !role.is_packaged(root) {
         write(&root.join(EXECUTABLE), &fs::read("/proc/self/exe")?, 0o755)?;
@@ -68,12 +73,31 @@ pub fn run(arguments: InstallArgs, commands: clap::Command, globals: &Globals) -
     output::result(globals, &result, &format!("{service} is installed"))
 }
 
-fn check_flags(arguments: &InstallArgs, commands: clap::Command) -> Result<(), Failure> {
+fn parse_flags<'a>(
+    role: ServiceRole,
+    flags: impl Iterator<Item = &'a str>,
+    commands: clap::Command,
+) -> Result<ArgMatches, Failure> {
     // The unit sets these flags itself.
-    let mut words = vec!["bellows", arguments.role.command(), "--state=."];
-    words.extend((arguments.role == ServiceRole::Agent).then_some("--controller=localhost:7400"));
-    words.extend(arguments.flags.iter().map(String::as_str));
-    commands.try_get_matches_from(words).map(drop).map_err(|error| Failure::from_clap(&error))
+    let mut words = match role {
+        ServiceRole::Controller => vec!["bellows", "controller", "--state=/var/lib/bellows/controller"],
+        ServiceRole::Agent => vec!["bellows", "agent", "--state=/var/lib/bellows/agent", "--controller=localhost:7400"],
+    };
+    words.extend(flags);
+    commands.try_get_matches_from(words).map_err(|error| Failure::from_clap(&error))
+}
+
+/// Checks the folders of the flags that the service will have, which may be those of an earlier installation.
+fn check_server(settings: &str, commands: clap::Command) -> Result<(), Failure> {
+    execution::require_root("`bellows install agent`")?;
+    let flags = settings.lines().rev().find_map(|line| line.strip_prefix(FLAGS_SETTING)).unwrap_or_default();
+    // An administrator may have put the value in quotes, which systemd removes.
+    let words = flags.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
+    let matches = parse_flags(ServiceRole::Agent, words.filter(|word| !word.is_empty()), commands)?;
+    let matches = matches.subcommand_matches("agent").unwrap_or(&matches);
+    let agent = AgentArgs::from_arg_matches(matches).map_err(|error| Failure::from_clap(&error))?;
+    let features = bellows_runtime::check::run(&agent.check_config());
+    agent_check::judge(&features).map_err(|failure| failure.context("nothing was installed"))
 }
 
 fn settings(arguments: &InstallArgs, before: &str) -> Result<String, Failure> {
