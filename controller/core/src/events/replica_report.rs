@@ -297,7 +297,7 @@ fn adopt(ctx: &mut LeaderContext<'_>, node: NodeId, report: &mut ReplicaReport) 
     write_observed(&mut replica.observed, report, lifecycle, ctx.now);
     replica.observed.ready_after = replica.observed.ever_ready.then_some(Millis(0));
     let slot = ctx.state.insert(replica);
-    standby::note_start_memory(ctx, slot);
+    standby::note_replacement_memory(ctx, slot);
     resume_stop_for_room(ctx, slot, report);
     ctx.state.to_plan.insert(app);
     if ownership == OwnershipStatus::Discarded {

@@ -55,7 +55,7 @@ pub(super) fn update(
     let news = next.as_ref().map(|next| StandbyNews::between(spec, before.map(|before| &before.report), &next.report));
     ctx.state.change(slot, |replica| replica.set_standby(next));
     note_news(ctx, subject, app, news.unwrap_or_default());
-    note_start_memory(ctx, slot);
+    note_replacement_memory(ctx, slot);
     let replica = ctx.state.replicas.at(slot);
     let may_succeed = replica.observed.attempt <= 1 && replica.observed.running_for < ctx.limits.max_start_time;
     if replica.standby_state() == Some(StandbyState::Starting) && may_succeed {
@@ -71,7 +71,7 @@ pub(super) fn update(
 pub(super) fn unchanged(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     match &ctx.state.replicas.at(slot).standby {
         None => note_if_oversized(ctx, slot),
-        Some(standby) if standby.order.is_none() => note_start_memory(ctx, slot),
+        Some(standby) if standby.order.is_none() => note_replacement_memory(ctx, slot),
         Some(_) => {}
     }
 }
@@ -132,14 +132,10 @@ fn note_if_oversized(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     }
 }
 
-pub(super) fn note_start_memory(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
+pub(super) fn note_replacement_memory(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let replica = ctx.state.replicas.at(slot);
     let standby = replica.standby.as_ref().filter(|_| replica.role == ReplicaRole::Current);
     let Some((standby, status)) = standby.zip(ctx.state.apps.get_mut(&replica.app)) else { return };
-    if let Some(memory) = standby.report.start_memory {
-        let least = status.standby.start_memory_of(replica.digest).map_or(memory, |known| known.min(memory));
-        status.standby.start_memory = Some((replica.digest, least));
-    }
     if let Some(memory) = standby.report.replacement_memory {
         status.standby.replacement_memory = Some((replica.digest, memory));
     }

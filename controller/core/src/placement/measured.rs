@@ -1,7 +1,8 @@
 //! Corrects the declared memory of apps by what their replicas were measured to need.
 //!
-//! That applies to apps without `resources.memory`, and to apps with standby replicas. Each wake causes a start in the
-//! background, so standby would fill a node beyond its memory if these starts counted as declared.
+//! Each app has one measurement, its peak. It counts for apps without `resources.memory`, and for apps with standby
+//! replicas. Each wake causes a start in the background, so standby would fill a node beyond its memory if these starts
+//! counted as declared.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -28,8 +29,8 @@ const MARGIN_PERCENT: u64 = 15;
 /// Measured reservations are rounded up to this, so that they change rarely.
 const RESERVATION_STEP: u64 = 4 << 20;
 
-/// Returns whether reservations follow the app's peak. Agents measure standby replicas, because a part of their memory
-/// is in swap.
+/// Returns whether the leader lets reservations follow the app's peak. With standby, the peak only places new replicas:
+/// their agents then compute the reservations, because a part of the memory is in swap.
 pub fn follows_peak(spec: &AppSpec) -> bool {
     spec.limits.measures_memory && spec.standby().is_none()
 }
@@ -76,14 +77,15 @@ pub fn memory_by_peak(view: &ClusterView<'_>, app: AppId, revision: &Revision) -
     if follows_peak(&revision.spec) { placed_resources(view, app, revision).memory } else { Bytes(0) }
 }
 
-pub fn start_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Bytes> {
-    view.state.apps.get(&app)?.standby.start_memory_of(revision.digest)
+/// Returns whether the app's peak is that of this revision.
+pub fn is_measured(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> bool {
+    let peak = view.model.apps.get(&app).and_then(|declared| peak_of(view, declared));
+    peak.is_some_and(|peak| revision.runs_like(peak.revision))
 }
 
 /// Returns what a replica will need after its start. Until a revision is measured, an earlier one is the best estimate.
 fn expected_memory(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Bytes> {
-    let (_, measured) = view.state.apps.get(&app)?.standby.start_memory?;
-    Some(measured.min(revision.spec.memory_limit()))
+    Some(peak_of(view, view.model.apps.get(&app)?)?.bytes.min(revision.spec.memory_limit()))
 }
 
 fn with_trial_margin(view: &ClusterView<'_>, app: AppId, revision: &Revision, expected: Bytes) -> Bytes {
@@ -113,7 +115,7 @@ pub fn placed_resources(view: &ClusterView<'_>, app: AppId, revision: &Revision)
     let measured = if follows_peak(spec) {
         view.model.apps.get(&app).map(|declared| peak_reservation(view, declared, spec))
     } else {
-        let expected = expected_memory(view, app, revision).filter(|_| spec.standby().is_some());
+        let expected = spec.standby().and_then(|_| expected_memory(view, app, revision));
         expected.map(|expected| with_trial_margin(view, app, revision, expected))
     };
     spec.resources.with_memory_of_at_least(measured.unwrap_or_default())

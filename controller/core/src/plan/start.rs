@@ -13,7 +13,7 @@ use crate::placement::choose::choose;
 use crate::placement::classes::{ClassOf, take_class};
 use crate::placement::filters::{PlacementRequest, lacks_only_room};
 use crate::placement::measured::{
-    UnusedMemoryFilter, follows_peak, placed_resources, placed_spec, reservation_up_to, start_memory,
+    UnusedMemoryFilter, follows_peak, is_measured, placed_resources, placed_spec, reservation_up_to,
     unmeasured_reservation,
 };
 use crate::placement::rank::rank;
@@ -280,8 +280,8 @@ fn start(
 ) -> Option<ReplicaId> {
     let view = ctx.view();
     let status = view.state.node(decision.rank.node)?;
-    let resources = match (decision.reason, start_memory(&view, app, revision)) {
-        (StartReason::Standby, None) => unmeasured_reservation(&revision.spec, status),
+    let resources = match decision.reason {
+        StartReason::Standby if !is_measured(&view, app, revision) => unmeasured_reservation(&revision.spec, status),
         _ => reservation_up_to(placed_resources(&view, app, revision).memory, &revision.spec, status),
     };
     let role = if decision.reason.is_trial() { ReplicaRole::Trial } else { ReplicaRole::Current };

@@ -280,6 +280,11 @@ impl Replica {
             counts.unproven = 1;
             counts.unproven_memory = observed.needed_memory;
         }
+        let start_memory = self.standby.as_ref().and_then(|standby| standby.report.start_memory);
+        if let Some(memory) = start_memory.filter(|_| self.role == ReplicaRole::Current) {
+            counts.prepared = 1;
+            counts.prepared_memory = memory;
+        }
         counts.marked = u32::from(observed.busy_mark);
         let ready = u32::from(observed.ready && !observed.parked && self.is_awake());
         match (self.retirement.is_some(), self.role) {

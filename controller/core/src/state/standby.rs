@@ -36,9 +36,8 @@ pub struct AppStandby {
     pub lacks_room: bool,
     /// At that time, other starts in the background were about to free their room.
     pub awaits_other_starts: bool,
-    /// The least memory that a replica of this spec has needed after its start.
-    pub start_memory: Option<(SpecDigest, Bytes)>,
-    /// The latest [`StandbyReport::replacement_memory`], and the spec of its replica.
+    /// The latest [`StandbyReport::replacement_memory`], and the spec of its replica. Like `crash_delay`, it only keeps
+    /// starts in the background from failing again and again. Replicas are sized by the app's peak.
     pub replacement_memory: Option<(SpecDigest, Bytes)>,
     /// Wakes that this leader has seen.
     pub wakes: u64,
@@ -52,12 +51,6 @@ impl ReplicaStandby {
     /// The agent computes it. An order that is on its way may need the full size.
     pub fn reservation(&self) -> Resources {
         if self.order.is_some() { self.declared.max(self.report.reserved) } else { self.report.reserved }
-    }
-}
-
-impl AppStandby {
-    pub fn start_memory_of(&self, digest: SpecDigest) -> Option<Bytes> {
-        self.start_memory.filter(|(measured, _)| *measured == digest).map(|(_, memory)| memory)
     }
 }
 

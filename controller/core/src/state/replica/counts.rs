@@ -47,6 +47,9 @@ pub struct ReplicaCounts {
     /// Replicas with a process that are not `measured` and not in standby, and the memory that they need.
     pub unproven: u32,
     pub unproven_memory: Bytes,
+    /// Current replicas whose agents have measured them after a start in the background, and the memory that they needed.
+    pub prepared: u32,
+    pub prepared_memory: Bytes,
     /// Those that became ready less than `WARM_UP` ago, and their part of `used_cpu`.
     pub warming: u32,
     pub warming_cpu: CpuMilli,
@@ -103,6 +106,8 @@ impl ReplicaCounts {
         self.needed_memory = self.needed_memory + after.needed_memory - before.needed_memory;
         each(&mut self.unproven, before.unproven, after.unproven);
         self.unproven_memory = self.unproven_memory + after.unproven_memory - before.unproven_memory;
+        each(&mut self.prepared, before.prepared, after.prepared);
+        self.prepared_memory = self.prepared_memory + after.prepared_memory - before.prepared_memory;
         self.in_flight = self.in_flight + after.in_flight - before.in_flight;
     }
 
@@ -114,6 +119,8 @@ impl ReplicaCounts {
             needed_memory: Bytes(0),
             unproven: 0,
             unproven_memory: Bytes(0),
+            prepared: 0,
+            prepared_memory: Bytes(0),
             warming: 0,
             marked: 0,
             just_started: 0,
@@ -131,6 +138,11 @@ impl ReplicaCounts {
         let mean = |sum: Bytes, replicas: u32| Bytes(sum.0.checked_div(replicas.into()).unwrap_or(0));
         let of_all = mean(self.needed_memory + self.unproven_memory, self.measured + self.unproven);
         mean(self.needed_memory, self.measured).max(of_all)
+    }
+
+    /// Returns the mean of the memory that replicas needed after their start in the background.
+    pub fn memory_after_start(&self) -> Option<Bytes> {
+        self.prepared_memory.0.checked_div(self.prepared.into()).map(Bytes)
     }
 
     /// Replicas that serve or are about to, of any revision.

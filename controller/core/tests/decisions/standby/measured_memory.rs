@@ -37,6 +37,26 @@ fn a_new_revision_is_placed_by_the_memory_of_the_previous_one_up_to_its_limit() 
 }
 
 #[test]
+fn the_peak_follows_the_start_and_not_what_is_in_swap() {
+    let (mut cluster, web) = cluster_with(20, |bounds| bounds.standby.replicas = 0);
+    cluster.request(apply(single_with_limit("other", 512)));
+    cluster.run(Millis(60_000));
+    let mut placed_after = |start_mib: u64, time| {
+        for replica in cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut()) {
+            replica.report.used = resources(0, 4);
+            replica.report.standby.get_or_insert_default().start_memory = Some(Bytes(start_mib << 20));
+        }
+        cluster.run(time);
+        let text = explanation(&cluster, web);
+        let (_, size) = text.split_once("a replica needs ").unwrap_or_else(|| panic!("{text}"));
+        size.split(' ').next().and_then(|mib| mib.parse::<f64>().ok()).expect("a size in MiB")
+    };
+    assert_eq!(placed_after(200, Millis(60_000)), 200.0);
+    assert_eq!(placed_after(300, Millis(2_000)), 300.0, "it rises at once");
+    assert!((280.0..300.0).contains(&placed_after(200, Millis(120_000))), "it falls slowly");
+}
+
+#[test]
 fn a_replica_that_has_outgrown_its_node_is_replaced() {
     for (start_mib, is_replaced) in [(None, true), (Some(200), true), (Some(500), false)] {
         let (mut cluster, web) = cluster_with(20, |bounds| bounds.standby.replicas = 0);
