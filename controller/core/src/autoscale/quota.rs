@@ -174,7 +174,7 @@ pub fn limit_of_run(view: &ClusterView<'_>, declared: &App) -> Option<QuotaRoom>
     let runs = apps().flat_map(|app| &app.runs.active).filter_map(|id| view.model.apps.get(id));
     let started = runs.filter(|other| other.id != declared.id && has_started(view, other));
     let of_runs = started.map(|other| QuotaUse::of(1, replica_size(view, other))).reduce(|sum, one| sum + one)?;
-    let stored = view.model.stored_use(&declared.current.spec.tenant, view.now);
+    let stored = view.state.quotas.stored(&declared.current.spec.tenant);
     let used = apps().fold(of_runs + stored, |sum, app| sum + share(view, app).kept);
     limit_of_one(view, limits, used, declared).filter(|_| !limits.allows(used))
 }

@@ -57,6 +57,11 @@ impl QuotaSums {
         self.by_app.insert(app, (tenant.to_owned(), share));
     }
 
+    /// Returns zero for a tenant without a disk quota.
+    pub fn stored(&self, tenant: &str) -> QuotaUse {
+        self.stored.get(tenant).copied().unwrap_or_default()
+    }
+
     /// Returns whether the amount has changed.
     pub fn set_stored(&mut self, tenant: &str, stored: QuotaUse) -> bool {
         let before = self.stored.insert(tenant.to_owned(), stored).unwrap_or_default();
