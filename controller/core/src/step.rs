@@ -348,7 +348,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             routing::refresh_fallbacks(ctx);
             plan::volumes::mark_waiting(ctx);
             routing::send_notices(ctx);
-            ctx.state.tenant_limits.is_current = false;
+            ctx.state.tenant_limits.is_use_due = true;
             ctx.state.operations.due = true;
             ctx.state.certificates.due = true;
         }

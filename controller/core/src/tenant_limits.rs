@@ -24,6 +24,12 @@ impl ClusterView<'_> {
 
 /// Sends the table to new sessions, and a changed one to all. Call it before the orders and allowances of a step are sent.
 pub fn send(ctx: &mut LeaderContext<'_>) {
+    if std::mem::take(&mut ctx.state.tenant_limits.is_use_due) {
+        let changed = std::mem::take(&mut ctx.state.quotas.changed_memory);
+        let is_known = |tenant: &String| ctx.view().tenant_limits(tenant) == ctx.state.tenant_limits.table.of(tenant);
+        let are_known = changed.iter().all(is_known);
+        ctx.state.tenant_limits.is_current &= are_known;
+    }
     if !std::mem::replace(&mut ctx.state.tenant_limits.is_current, true) {
         let table = current_table(&ctx.view());
         if table != *ctx.state.tenant_limits.table {

@@ -48,6 +48,7 @@ pub fn model_replaced(ctx: &mut LeaderContext<'_>) {
     let apps: Vec<AppId> = ctx.model.apps.keys().chain(ctx.state.apps.keys()).copied().collect();
     ctx.state.operations.due = true;
     ctx.state.certificates.outdated = true;
+    ctx.state.tenant_limits.is_current = false;
     for app in apps {
         app_changed(ctx, app);
         if let (Some(declared), Some(status)) = (ctx.model.apps.get(&app), ctx.state.apps.get_mut(&app)) {

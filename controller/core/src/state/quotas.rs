@@ -48,13 +48,22 @@ pub struct QuotaSums {
     stored: BTreeMap<String, QuotaUse>,
     /// The tenants for which `stored` may have changed in this step.
     pub outdated: BTreeSet<String>,
+    /// The tenants whose memory has changed since it was last compared with what the agents know.
+    pub changed_memory: BTreeSet<String>,
 }
 
 impl QuotaSums {
     pub fn set(&mut self, app: AppId, tenant: &str, share: QuotaShare) {
         let others = self.without(tenant, app);
-        self.by_tenant.insert(tenant.to_owned(), others.combine(share, |sum, one| sum + one));
+        self.set_sum(tenant, others.combine(share, |sum, one| sum + one));
         self.by_app.insert(app, (tenant.to_owned(), share));
+    }
+
+    fn set_sum(&mut self, tenant: &str, sum: QuotaShare) {
+        let before = self.by_tenant.insert(tenant.to_owned(), sum).unwrap_or_default();
+        if before.all.memory() != sum.all.memory() {
+            self.changed_memory.insert(tenant.to_owned());
+        }
     }
 
     /// Returns zero for a tenant without a disk quota.
@@ -74,7 +83,7 @@ impl QuotaSums {
     pub fn remove(&mut self, app: AppId) {
         if let Some((tenant, _)) = self.by_app.get(&app).cloned() {
             self.set_waiting(app, &tenant, false);
-            self.by_tenant.insert(tenant.clone(), self.without(&tenant, app));
+            self.set_sum(&tenant, self.without(&tenant, app));
             self.by_app.remove(&app);
         }
     }

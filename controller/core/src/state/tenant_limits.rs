@@ -12,8 +12,10 @@ pub struct SentTenantLimits {
     /// Shared by the messages to all nodes.
     #[serde(skip)]
     pub table: Arc<TenantLimitsTable>,
-    /// Cleared when a quota is set, and at each tick for the tenants' use. Other steps need not visit every tenant.
+    /// Cleared when a quota is set, and when a tenant has crossed its memory quota. Only then is the table built again.
     pub is_current: bool,
+    /// Set at each tick. A tenant whose use hovers at its quota therefore causes at most one table for each tick.
+    pub is_use_due: bool,
     /// Nodes that get the table at the end of this step.
     pub unsent: Vec<NodeId>,
 }
