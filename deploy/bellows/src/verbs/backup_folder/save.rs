@@ -10,14 +10,13 @@ use bellows_types::Timestamp;
 use bellows_types::reason::count;
 use jiff::tz::TimeZone;
 use serde_json::json;
-use sha2::{Digest, Sha256};
-use tokio::io::AsyncWriteExt;
 use tonic::Streaming;
 
 use super::destination::{BackupDestination, create_parent, not_writable};
 use super::manifest::{BackupManifest, CLUSTER_FILE, FORMAT, SavedVolume, volume_file};
 use super::{authority_sha256, list_volumes};
-use crate::connection::{self, Connection};
+use crate::connection::Connection;
+use crate::download::{DownloadError, DownloadedFile, to_file};
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
 use crate::verbs::volume::key_of;
@@ -32,11 +31,6 @@ enum DownloadFailure {
     Source(Failure),
     /// The destination cannot be written, or no controller answers.
     Fatal(Failure),
-}
-
-struct DownloadedFile {
-    size_bytes: u64,
-    sha256: String,
 }
 
 struct BackupRun {
@@ -190,26 +184,13 @@ fn ids(volumes: &[Volume]) -> BTreeMap<String, u64> {
     volumes.iter().map(|volume| (key_of(volume), volume.id)).collect()
 }
 
-/// Creates or replaces the file only when the stream is complete and on disk.
-async fn download(mut chunks: Streaming<BlobChunk>, path: &Path) -> Result<DownloadedFile, DownloadFailure> {
+async fn download(chunks: Streaming<BlobChunk>, path: &Path) -> Result<DownloadedFile, DownloadFailure> {
     let fatal = |error| DownloadFailure::Fatal(not_writable(path)(error));
     create_parent(path).map_err(fatal)?;
-    let (file, temporary) = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path)).map_err(fatal)?.into_parts();
-    // A slow disk must not block this thread: the controller closes a connection that does not answer its pings.
-    let mut file = tokio::fs::File::from_std(file);
-    let mut digest = Sha256::new();
-    let mut size_bytes = 0;
-    while let Some(chunk) =
-        chunks.message().await.map_err(|status| DownloadFailure::Source(connection::failure(&status)))?
-    {
-        file.write_all(&chunk.data).await.map_err(fatal)?;
-        digest.update(&chunk.data);
-        size_bytes += chunk.data.len() as u64;
-    }
-    // Only `flush` reports the error of the last write.
-    file.flush().await.map_err(fatal)?;
-    file.sync_all().await.and_then(|()| Ok(temporary.persist(path)?)).map_err(fatal)?;
-    Ok(DownloadedFile { size_bytes, sha256: hex::encode(digest.finalize()) })
+    to_file(chunks, path).await.map_err(|error| match error {
+        DownloadError::Stream(failure) => DownloadFailure::Source(failure),
+        DownloadError::File(error) => fatal(error),
+    })
 }
 
 fn incomplete(path: &Path, manifest: &BackupManifest) -> Failure {
