@@ -2,6 +2,7 @@
 //!
 //! The crate is pure. With the feature `wire`, each type's conversion to and from its protobuf message stands beside the type.
 
+pub mod account;
 mod address_range;
 pub mod allowance;
 pub mod app;

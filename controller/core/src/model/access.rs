@@ -136,9 +136,7 @@ impl Account {
 
     /// Returns the command that renews it.
     pub fn renewal_command(&self) -> String {
-        let kind = if self.is_token { "api-token" } else { "user" };
-        let tenant = self.tenant().map(|tenant| format!(" --tenant {tenant}")).unwrap_or_default();
-        format!("bellows {kind} renew {}{tenant}", self.name)
+        bellows_types::account::renewal_command(&self.name, self.tenant(), self.is_token)
     }
 
     /// Returns whether open pages would make it pointless. A token for all tenants does not, so it leaves them as they are.

@@ -3,6 +3,7 @@
 use bellows_client::EXPIRY_WARNING_MS;
 use bellows_proto::access::ListAccountsRequest;
 use bellows_proto::types::Account;
+use bellows_types::account::renewal_command;
 
 use super::Finding;
 use crate::connection::Connection;
@@ -40,7 +41,5 @@ fn warning(account: &Account) -> Finding {
 }
 
 pub(super) fn remedy(account: &Account) -> String {
-    let kind = if account.is_token { "api-token" } else { "user" };
-    let tenant = account.tenant.as_ref().map(|tenant| format!(" --tenant {tenant}")).unwrap_or_default();
-    format!("`bellows {kind} renew {}{tenant}` extends it", account.name)
+    format!("`{}` extends it", renewal_command(&account.name, account.tenant.as_deref(), account.is_token))
 }
