@@ -228,9 +228,16 @@ fn schemathesis_finds_no_answer_that_contradicts_the_document() {
     }
     cluster.cli.json(&["registry", "set", "docker.io", "--blocked"]);
     cluster.cli.apply(&sleeper("web", 1), &[]);
+    // The first run removes the app that the examples name.
+    std::fs::write(cluster.state().join("web.yaml"), sleeper("web", 1)).expect("writable");
     std::fs::write(cluster.state().join("schemathesis.toml"), include_str!("schemathesis.toml")).expect("writable");
     std::fs::write(cluster.state().join("hooks.py"), include_str!("schemathesis_hooks.py")).expect("writable");
-    let script = "TOKEN=$(bellows api-token create fuzzer --role admin)\n\
-        schemathesis run http://127.0.0.1:7480/api/v1/openapi.json --header \"Authorization: Bearer $TOKEN\" --seed 1 --max-examples 20";
+    let script = "TOKEN=$(bellows api-token create fuzzer --role admin)
+        check() {
+            schemathesis run http://127.0.0.1:7480/api/v1/openapi.json --header \"Authorization: Bearer $TOKEN\" --seed 1 \"$@\"
+        }
+        COVERAGE_PHASE=1 check --phases examples,coverage
+        bellows apply -f web.yaml
+        check --phases fuzzing,stateful --max-examples 20";
     println!("{}", run_script(&cluster, script));
 }
