@@ -78,6 +78,9 @@ fn read_folder(root: &Path) -> Result<Vec<FolderEntry>, FileSourceError> {
         let failed = |path: &Path, cause| FileSourceError::Entry { path: root.join(path), cause };
         for found in fs::read_dir(root.join(&folder)).map_err(|cause| failed(&folder, cause))? {
             let path = folder.join(found.map_err(|cause| failed(&folder, cause))?.file_name());
+            if is_macos_metadata(&root.join(&path)) {
+                continue;
+            }
             let entry = read_entry(root, &path).map_err(|cause| failed(&path, cause))?;
             match &entry.content {
                 None => folders.push(path),
@@ -96,6 +99,16 @@ fn read_folder(root: &Path) -> Result<Vec<FolderEntry>, FileSourceError> {
     }
     entries.sort_by(|first, second| first.path.cmp(&second.path));
     Ok(entries)
+}
+
+/// Recognises the Finder's view settings, and the AppleDouble files in which macOS keeps attributes on foreign file systems.
+/// They change when a user only looks at a folder, and programs would take `._site.conf` for a configuration.
+pub fn is_macos_metadata(path: &Path) -> bool {
+    const APPLE_DOUBLE: [u8; 4] = [0x00, 0x05, 0x16, 0x07];
+    let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+    // An unreadable file is reported when it is copied.
+    let is_apple_double = || path.is_file() && read_limited(path).is_ok_and(|bytes| bytes.starts_with(&APPLE_DOUBLE));
+    name == b".DS_Store" || (name.starts_with(b"._") && is_apple_double())
 }
 
 fn read_entry(root: &Path, path: &Path) -> io::Result<FolderEntry> {
@@ -141,5 +154,15 @@ mod tests {
 
         fs::write(site.join("large"), vec![0; MAX_BYTES]).expect("writable");
         assert!(matches!(read(&site, "/site", false), Err(FileSourceError::TooLarge)));
+    }
+
+    #[test]
+    fn a_folder_lacks_the_metadata_of_macos() {
+        let root = tempfile::tempdir().expect("a folder");
+        for (name, content) in [("a.conf", "a"), ("._a.conf", "\0\x05\x16\x07\0"), ("._own", "b"), (".DS_Store", "c")] {
+            fs::write(root.path().join(name), content).expect("writable");
+        }
+        let entries = read_folder(root.path()).expect("readable");
+        assert_eq!(entries.iter().map(|entry| &*entry.path).collect::<Vec<_>>(), ["._own", "a.conf"]);
     }
 }

@@ -1,9 +1,7 @@
 //! Checks and resolves the part of an image's config that says how to run it.
 
 use std::collections::BTreeMap;
-use std::str::FromStr;
 
-use nix::sys::signal::Signal;
 use oci_spec::image::ImageConfiguration;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +13,9 @@ use super::user;
 /// As in glibc. The kernel's real-time signals start at 32, but threads use two of them.
 const FIRST_REAL_TIME: i32 = 34;
 const LAST_SIGNAL: i32 = 64;
+/// Linux's signals, from number 1 on. A client on macOS has other names and numbers.
+const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU URG XCPU XFSZ \
+                       VTALRM PROF WINCH IO PWR SYS";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageConfig {
@@ -114,7 +115,8 @@ fn signal(image: Digest, text: &str) -> Result<i32> {
     let name = name.strip_prefix("SIG").unwrap_or(&name);
     let number = match name.parse::<i32>() {
         Ok(number) => Some(number).filter(|number| (1..=LAST_SIGNAL).contains(number)),
-        Err(_) => real_time(name).or_else(|| Signal::from_str(&format!("SIG{name}")).ok().map(|signal| signal as i32)),
+        Err(_) => real_time(name)
+            .or_else(|| SIGNALS.split(' ').zip(1..).find(|(known, _)| *known == name).map(|(_, number)| number)),
     };
     number.ok_or_else(|| {
         unusable(
@@ -186,5 +188,13 @@ mod tests {
             Some(vec![port(53, "udp"), port(80, "tcp"), port(443, "tcp")])
         );
         assert!(exposed_ports(Digest::of(b""), &["70000/tcp".to_owned()]).is_err());
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn signals_have_the_numbers_of_linux() {
+        for known in nix::sys::signal::Signal::iterator() {
+            assert_eq!(signal(Digest::of(b""), known.as_str()).ok(), Some(known as i32), "{known}");
+        }
     }
 }

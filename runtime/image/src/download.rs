@@ -10,6 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::digest::Digest;
 use super::error::{Error, Result, io_error};
+use super::files::remove_if_exists;
 use super::metadata::Blob;
 use super::store::Store;
 
@@ -50,6 +51,20 @@ impl Store {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             result => result.map(|()| true).map_err(io_error("link", &path)),
         }
+    }
+
+    /// Returns whether the blob was damaged. A node only examines its own downloads.
+    pub fn remove_if_damaged(&self, digest: &Digest) -> Result<bool> {
+        let path = if self.is_node { self.download_path(digest) } else { self.stored_path(digest) };
+        let mut hash = Sha256::new();
+        match File::open(&path).and_then(|mut file| io::copy(&mut file, &mut hash)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            read => read.map_err(io_error("read", &path))?,
+        };
+        if Digest::finish(hash) == *digest {
+            return Ok(false);
+        }
+        remove_if_exists(&path).map(|()| true).map_err(io_error("remove", &path))
     }
 }
 

@@ -4,12 +4,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use sha2::{Digest as _, Sha256};
-
 use super::checksums::{self, ChecksumReader, Checksums};
 use super::digest::Digest;
 use super::error::{Result, io_error};
-use super::files::remove_if_exists;
 use super::sharing::LAYERS;
 use super::store::{Store, digests_in};
 use super::write::open_beneath;
@@ -40,20 +37,6 @@ impl Store {
             self.unpacked_images()?.into_iter().try_for_each(|digest| self.check_tree(digest, &mut report))?;
         }
         Ok(report)
-    }
-
-    /// Returns whether the blob was damaged. A node only examines its own downloads.
-    pub fn remove_if_damaged(&self, digest: &Digest) -> Result<bool> {
-        let path = if self.is_node { self.download_path(digest) } else { self.stored_path(digest) };
-        let mut hash = Sha256::new();
-        match File::open(&path).and_then(|mut file| io::copy(&mut file, &mut hash)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            read => read.map_err(io_error("read", &path))?,
-        };
-        if Digest::finish(hash) == *digest {
-            return Ok(false);
-        }
-        remove_if_exists(&path).map(|()| true).map_err(io_error("remove", &path))
     }
 
     fn check_tree(&self, digest: Digest, report: &mut IntegrityReport) -> Result<()> {

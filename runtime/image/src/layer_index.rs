@@ -15,10 +15,9 @@ use super::decode::{UnpackedTotals, VisitError};
 use super::digest::Digest;
 use super::entry::{EntryAction, EntryMetadata, LayerEntry, Name};
 use super::error::{Error, Result, io_error};
-use super::limits::ImageLimits;
+use super::limits::{ACCOUNTS_BYTES, ImageLimits};
 use super::metadata::LayerBlob;
 use super::refusal::EntryRejection;
-use super::unpack::ACCOUNTS_BYTES;
 
 /// Must change with the format, and with the result of `entry::check`. Other releases then ignore the index.
 const FORMAT: u32 = 1;

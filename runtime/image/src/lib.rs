@@ -8,7 +8,7 @@
 //!
 //! Reading order:
 //! - [`store`]: what is kept, and how several processes share it
-//! - `source`, `select`, `docker`, `metadata`, `load`, `layer_cache`: loading images from files
+//! - `source`, `image_folder`, `select`, `docker`, `metadata`, `load`, `layer_cache`: loading images from files
 //! - `decode` (tar archives), `entry` (one entry, checked), `plan` (what it does to the tree), `write` (doing it), `unpack`
 //! - `layer_index`, `sharing`, `assemble`: linking the files of layers that another image has unpacked
 //! - `verify`: unpacking without writing
@@ -19,7 +19,11 @@
 //! [`ImageLimits`] bounds what images can contain, and [`EntryRule`] lists why entries are refused.
 //!
 //! Registries are not accessed here. All layers are unpacked into one tree, so a container's overlay has one image layer.
+//!
+//! Only Linux can unpack. The client for macOS loads and verifies images, and leaves the other code unused.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
 
+#[cfg(target_os = "linux")]
 mod assemble;
 mod blobs;
 pub mod build;
@@ -34,6 +38,8 @@ mod entry;
 mod error;
 pub mod files;
 mod gc;
+mod image_folder;
+#[cfg(target_os = "linux")]
 mod integrity;
 mod large_ids;
 mod layer_cache;
@@ -52,9 +58,11 @@ mod source;
 mod staging;
 pub mod store;
 mod tar_reader;
+#[cfg(target_os = "linux")]
 mod unpack;
 mod user;
 mod verify;
+#[cfg(target_os = "linux")]
 mod write;
 
 pub use config::{ExposedPort, ImageConfig, ImageUser};
@@ -62,6 +70,7 @@ pub use digest::{Digest, InvalidDigest};
 pub use download::PartialBlob;
 pub use error::{Error, Result};
 pub use gc::{GcPolicy, GcReport};
+#[cfg(target_os = "linux")]
 pub use integrity::IntegrityReport;
 pub use large_ids::map as container_id;
 pub use limits::ImageLimits;
@@ -72,5 +81,6 @@ pub use refusal::{EntryRejection, EntryRule};
 pub use remote::{MANIFEST_TYPES, RemoteManifest};
 pub use select::ImageSelector;
 pub use store::{ImageSummary, Store};
+#[cfg(target_os = "linux")]
 pub use unpack::{Image, SkippedEntry};
 pub use verify::ImageTotals;

@@ -4,6 +4,9 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
+/// Limit for `/etc/passwd` and for `/etc/group`: 4 MiB, or 40,000 users.
+pub(super) const ACCOUNTS_BYTES: u64 = 4 * MIB;
+
 /// Limits for one image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImageLimits {

@@ -4,18 +4,17 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use tar::EntryType;
 
 use super::blobs::{copy_hashed, read_bounded};
 use super::error::{Error, Result, io_error, os_error};
+use super::image_folder::ImageFolder;
 use super::limits::ImageLimits;
 
 /// Links between members. `docker save` writes chains of one.
@@ -27,7 +26,7 @@ pub(super) struct ImageSource {
 }
 
 enum SourceKind {
-    Folder(OwnedFd),
+    Folder(ImageFolder),
     Archive { file: Arc<File>, members: BTreeMap<String, ArchiveMember> },
 }
 
@@ -41,10 +40,7 @@ impl ImageSource {
     pub(super) fn open(path: &Path, scratch: &Path, limits: &ImageLimits) -> Result<Self> {
         let metadata = std::fs::metadata(path).map_err(io_error("open the image", path))?;
         let kind = if metadata.is_dir() {
-            let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-            SourceKind::Folder(
-                rustix::fs::openat(CWD, path, flags, Mode::empty()).map_err(os_error("open the image", path))?,
-            )
+            SourceKind::Folder(ImageFolder::open(path).map_err(os_error("open the image", path))?)
         } else if metadata.is_file() {
             open_archive(path, scratch, limits)?
         } else {
@@ -72,11 +68,9 @@ impl ImageSource {
         }
     }
 
-    fn open_in_folder(&self, folder: &OwnedFd, name: &str) -> Result<Option<(Box<dyn Read>, u64)>> {
+    fn open_in_folder(&self, folder: &ImageFolder, name: &str) -> Result<Option<(Box<dyn Read>, u64)>> {
         let full = self.path.join(name);
-        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-        let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-        let file = match rustix::fs::openat2(folder, name, flags, Mode::empty(), resolve) {
+        let file = match folder.open_member(name) {
             Ok(file) => File::from(file),
             Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
             Err(Errno::XDEV) => return Err(self.not_an_image(format!("{name} leads out of the folder"))),

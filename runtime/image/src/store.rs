@@ -84,6 +84,11 @@ impl Store {
         digests_in(&self.root.join("trees"))
     }
 
+    pub fn is_unpacked(&self, digest: &Digest) -> Result<bool> {
+        let path = self.tree_path(digest);
+        path.try_exists().map_err(io_error("look for", &path))
+    }
+
     pub fn folder(&self) -> &Path {
         &self.root
     }

@@ -22,14 +22,12 @@ use super::blobs::sync_folder;
 use super::config::{self, ImageConfig, ImageUser};
 use super::digest::Digest;
 use super::error::{Error, Result, io_error, os_error};
+use super::limits::ACCOUNTS_BYTES;
 use super::pins::set_last_use;
 use super::sharing::{UnpackedLayer, WantedLayer, wanted_layers};
 use super::store::Store;
 use super::write::read_inside;
 use super::{metadata, staging, user};
-
-/// Limit for `/etc/passwd` and for `/etc/group`: 4 MiB, or 40,000 users.
-pub(super) const ACCOUNTS_BYTES: u64 = 4 << 20;
 
 /// An unpacked image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,11 +83,6 @@ struct TreeRecord {
 }
 
 impl Store {
-    pub fn is_unpacked(&self, digest: &Digest) -> Result<bool> {
-        let path = self.tree_path(digest);
-        path.try_exists().map_err(io_error("look for", &path))
-    }
-
     /// Unpacks the image unless it is unpacked already. Threads and processes can call this at the same time. Owners are preserved if this
     /// process runs as root.
     ///

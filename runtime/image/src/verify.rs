@@ -12,11 +12,10 @@ use super::digest::Digest;
 use super::entry::LayerEntry;
 use super::error::{Error, Result};
 use super::layer_cache::LayerCache;
-use super::limits::ImageLimits;
+use super::limits::{ACCOUNTS_BYTES, ImageLimits};
 use super::metadata::{self, ParsedManifest};
 use super::plan::{TreePlan, TreeStep};
 use super::store::Store;
-use super::unpack::ACCOUNTS_BYTES;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImageTotals {

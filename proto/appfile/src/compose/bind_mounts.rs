@@ -134,7 +134,8 @@ pub fn bind_sources(service: &Tree) -> impl Iterator<Item = PathBuf> {
 /// Git cannot store an empty folder, so projects put a file into it.
 fn is_missing_or_empty(source: &Path) -> bool {
     let is_placeholder = |entry: std::fs::DirEntry| {
-        [".gitkeep", ".keep", ".gitignore", ".DS_Store", "Thumbs.db"].iter().any(|name| entry.file_name() == *name)
+        [".gitkeep", ".keep", ".gitignore", "Thumbs.db"].iter().any(|name| entry.file_name() == *name)
+            || crate::file_sources::is_macos_metadata(&entry.path())
     };
     match source.read_dir() {
         Ok(mut entries) => entries.all(|entry| entry.is_ok_and(is_placeholder)),
