@@ -58,6 +58,6 @@ pub use config::{
     ControllerConfig, DEFAULT_CERTIFICATE_LIFE, DEFAULT_ELECTION_TIMEOUT, PermittedOption, PermittedOptions, Rules,
 };
 pub use controller::Controller;
-pub use convert::settings_to_wire;
+pub use convert::settings_from_wire;
 pub use error::{ControllerError, CreateTokenError, StartError};
 pub use monitoring::MONITORING_PATHS;

@@ -10,6 +10,10 @@ fn main() -> io::Result<()> {
     if env::var_os("OPT_LEVEL").is_some_and(|level| level == "0") {
         println!("cargo:rustc-cfg=unoptimised");
     }
+    // The client loads the system's C library, and so resolves names as other programs on a laptop do.
+    if env::var_os("CARGO_FEATURE_SERVER").is_none() {
+        return Ok(());
+    }
     // A fixed address: a position-independent executable corrects 50,000 pointers at each start, which takes longer than the rest of a start,
     // and cannot share a megabyte of its memory. Stack, heap and mappings still get random addresses.
     println!("cargo:rustc-link-arg-bins=-no-pie");

@@ -41,7 +41,7 @@ pub(super) fn group_from_log(group: Group) -> GroupState {
     }
 }
 
-pub fn settings_to_wire(settings: PermittedOptions) -> Settings {
+pub(crate) fn settings_to_wire(settings: PermittedOptions) -> Settings {
     let list = |options: Vec<_>| {
         options.into_iter().map(|PermittedOption { tenant, name }| Permission { tenant, name }).collect()
     };
@@ -55,7 +55,7 @@ pub fn settings_to_wire(settings: PermittedOptions) -> Settings {
     }
 }
 
-pub(crate) fn settings_from_wire(settings: Option<Settings>) -> PermittedOptions {
+pub fn settings_from_wire(settings: Option<Settings>) -> PermittedOptions {
     let settings = settings.unwrap_or_default();
     let list = |options: Vec<_>| {
         options.into_iter().map(|Permission { tenant, name }| PermittedOption { tenant, name }).collect()

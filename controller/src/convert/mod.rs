@@ -34,8 +34,8 @@ use bellows_types::wire::{InvalidField, check_count, check_text};
 use prost::Message;
 
 pub(crate) use acme::{acme_settings_from_wire, acme_settings_to_wire};
-pub(crate) use group::settings_from_wire;
-pub use group::settings_to_wire;
+pub use group::settings_from_wire;
+pub(crate) use group::settings_to_wire;
 pub(crate) use hello::AgentHello;
 pub(crate) use log::{change_alone_to_log, command_from_log, command_to_log};
 pub(crate) use routes::{

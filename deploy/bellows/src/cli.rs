@@ -1,12 +1,13 @@
 //! All commands and the functions that run them.
 
-#[cfg(test)]
+#[cfg(all(test, feature = "server"))]
 mod command_names;
 mod help;
 mod reference;
+#[cfg(feature = "server")]
+pub mod server;
 mod unknown_command;
 
-use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
@@ -14,12 +15,13 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::{demo, dev, execution, output, verbs};
+use crate::{execution, output, verbs};
 
 const ABOUT: &str = "Bellows runs as many replicas of your apps as the load needs. It starts them within milliseconds on the least \
                      loaded servers and stops idle ones first.";
 
 /// The headings of `--help` and of the command reference. A new command needs its name here, a variant of [`Command`], and an arm in [`dispatch`].
+/// A command that needs a Linux server has its variant and its arm in `server`.
 const GROUPS: &[help::CommandGroup] = &[
     (
         "Deploy apps",
@@ -41,9 +43,19 @@ const GROUPS: &[help::CommandGroup] = &[
     ("Use with other tools", &["completions", "man", "oci"]),
 ];
 
+const VERSION: &str = if cfg!(feature = "server") {
+    env!("CARGO_PKG_VERSION")
+} else {
+    concat!(env!("CARGO_PKG_VERSION"), " (client only)")
+};
+
+const FIRST_STEP: &str = if cfg!(feature = "server") {
+    "bellows dev --demo                     start a cluster on this machine, with a demo app"
+} else {
+    "bellows context add NAME FILE          save the credential that your cluster's admin gave you"
+};
+
 const AFTER: &str = "\
-Getting started:
-  bellows dev --demo                     start a cluster on this machine, with a demo app
   bellows apply -f web.yaml --wait       create an app and wait until it is ready
   bellows scale web 50 --wait            set its number of replicas
   bellows explain web                    show why it has this many replicas, and where
@@ -63,7 +75,8 @@ error is a JSON document on stderr:
 {\"error\": {\"kind\", \"code\", \"exit_code\", \"message\", \"mend\": [], \"problems\": [{\"file\", \"line\", \"column\", \"field\", \"message\"}]}}";
 
 #[derive(Parser, Debug)]
-#[command(name = "bellows", version, about = ABOUT, after_help = AFTER, propagate_version = false, max_term_width = 120)]
+#[command(name = "bellows", version = VERSION, about = ABOUT, propagate_version = false, max_term_width = 120)]
+#[command(after_help = format!("Getting started:\n  {FIRST_STEP}\n  {AFTER}"))]
 pub struct Cli {
     #[command(flatten)]
     globals: Globals,
@@ -73,10 +86,9 @@ pub struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    Dev(dev::DevArgs),
-    DemoBurst(verbs::demo_burst::DemoBurstArgs),
-    Controller(verbs::controller::ControllerArgs),
-    Agent(Box<verbs::agent::AgentArgs>),
+    #[cfg(feature = "server")]
+    #[command(flatten)]
+    Server(server::ServerCommand),
     Apply(verbs::apply::ApplyArgs),
     Scale(verbs::scale::ScaleArgs),
     /// Push values on which apps scale
@@ -152,24 +164,7 @@ enum Command {
     Context(verbs::context::ContextCommand),
     Dashboard(verbs::dashboard::DashboardArgs),
     Doctor(verbs::doctor::DoctorArgs),
-    Install(verbs::install::InstallArgs),
-    Uninstall(verbs::install::uninstall::UninstallArgs),
     Status(verbs::status::StatusArgs),
-    /// Simulate a cluster in virtual time
-    #[command(subcommand)]
-    Sim(SimCommand),
-    Bench(bellows_bench::Arguments),
-    Local(verbs::local::LocalArgs),
-    /// OCI runtime for podman and containerd (see `bellows oci --help`)
-    ///
-    /// Example: bellows oci run -b bundle c1
-    // Dispatched in `main`, before threads exist. This entry is for --help and completions.
-    #[command(disable_help_flag = true)]
-    Oci {
-        /// Arguments of the OCI runtime
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<OsString>,
-    },
     Completions(verbs::completions::CompletionsArgs),
     /// Write the man pages of all commands
     #[command(after_help = "Example:\n  bellows man /usr/local/share/man/man1")]
@@ -181,18 +176,6 @@ enum Command {
     // Prints docs/reference/commands.md.
     #[command(name = "command-reference", hide = true)]
     Reference,
-    // For `ExecStopPost=` in the agent's unit.
-    #[command(hide = true)]
-    LeaveServiceCgroup,
-    // These hidden commands are dispatched in `main` too.
-    #[command(name = "runtime-launcher", hide = true)]
-    RuntimeLauncher,
-    #[command(name = "demo-app", hide = true)]
-    DemoApp(demo::DemoAppArgs),
-    #[command(name = bellows_local::enter::HOLD, hide = true)]
-    LocalHost,
-    #[command(name = bellows_local::enter::ENTER, hide = true)]
-    LocalEnter,
 }
 
 #[derive(Subcommand, Debug)]
@@ -212,33 +195,10 @@ enum ImageCommand {
     Verify(verbs::image_stores::ImageVerifyArgs),
 }
 
-#[derive(Subcommand, Debug)]
-enum SimCommand {
-    Chaos(verbs::sim_chaos::ChaosArgs),
-    Replay(Box<verbs::sim_replay::ReplayArgs>),
-}
-
-#[derive(Parser)]
-#[command(name = "demo-app")]
-struct DemoCli {
-    #[command(flatten)]
-    arguments: demo::DemoAppArgs,
-}
-
-/// Runs `bellows demo-app`.
-pub fn run_demo_app() -> ExitCode {
-    let cli = DemoCli::parse_from(std::env::args_os().skip(1));
-    match demo::run(cli.arguments) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(false),
-    }
-}
-
 /// Parses the command line and runs the command.
 pub fn run() -> ExitCode {
-    if cfg!(whole)
-        && let Err(error) = bellows_runtime::resolver::by_files_and_dns()
-    {
+    #[cfg(whole)]
+    if let Err(error) = bellows_runtime::resolver::by_files_and_dns() {
         return Failure::from_error(&error).report(wants_json());
     }
     let mut cli = match parse() {
@@ -265,7 +225,7 @@ fn parse() -> Result<Cli, clap::Error> {
 /// Also prints `--help` and `--version`, which clap returns as errors.
 fn report_parse_error(error: &clap::Error) -> ExitCode {
     let arguments = arguments();
-    if let Some(failure) = unknown_command::failure(error, Cli::command(), &arguments) {
+    if let Some(failure) = unknown_command::failure(error, Cli::command(), GROUPS, &arguments) {
         return failure.report(wants_json());
     }
     // clap quotes arguments as they are, and the shell may have taken them from file names.
@@ -300,13 +260,10 @@ fn wants_json() -> bool {
 }
 
 fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
-    use execution::{client, server};
+    use execution::client;
     match command {
-        Command::Dev(arguments) => dev::run(arguments, globals),
-        Command::DemoBurst(arguments) => client(verbs::demo_burst::run(arguments, globals)),
-        Command::Controller(arguments) => server(verbs::controller::run(arguments, globals)),
-        Command::Agent(arguments) if arguments.check => verbs::agent_check::run(&arguments.check_config(), globals),
-        Command::Agent(arguments) => server(verbs::agent::run(*arguments, globals)),
+        #[cfg(feature = "server")]
+        Command::Server(command) => server::dispatch(command, Cli::command, globals),
         Command::Apply(arguments) => client(verbs::apply::run(arguments, globals)),
         Command::Scale(arguments) => client(verbs::scale::run(arguments, globals)),
         Command::Apps(arguments) => client(verbs::apps::run(arguments, globals)),
@@ -351,42 +308,18 @@ fn dispatch(command: Command, globals: &Globals) -> Result<(), Failure> {
         Command::Diff(arguments) => client(verbs::apply::diff(arguments, globals)),
         Command::Dashboard(_) => client(verbs::dashboard::run(globals)),
         Command::Context(command) => verbs::context::run(command, globals),
-        Command::Install(arguments) => verbs::install::run(arguments, Cli::command(), globals),
-        Command::Uninstall(arguments) => verbs::install::uninstall::run(arguments, globals),
         Command::Man { folder } => Ok(write_man_pages(&folder)?),
         Command::Status(arguments) => client(verbs::status::run(arguments, globals)),
-        Command::Sim(SimCommand::Chaos(arguments)) => verbs::sim_chaos::run(arguments, globals),
-        Command::Sim(SimCommand::Replay(arguments)) => verbs::sim_replay::run(&arguments, globals),
-        Command::Bench(arguments) => run_benchmark(arguments, globals),
-        Command::Local(arguments) => verbs::local::run(arguments, globals),
         Command::Completions(arguments) => verbs::completions::run(arguments, &mut Cli::command()),
         Command::Import(arguments) => verbs::import::run(&arguments, globals),
         Command::Schema(arguments) => verbs::schema::run(arguments, globals),
         Command::Reference => output::text(&reference::page(Cli::command(), GROUPS)),
-        Command::LeaveServiceCgroup => crate::service_manager::leave_service_cgroup(),
-        Command::Oci { arguments } => Err(oci_not_first(&arguments)),
-        Command::RuntimeLauncher | Command::DemoApp(_) | Command::LocalHost | Command::LocalEnter => {
-            Err(Failure::usage("this internal command must be the first argument"))
-        }
     }
-}
-
-fn run_benchmark(arguments: bellows_bench::Arguments, globals: &Globals) -> Result<(), Failure> {
-    warn_if_unoptimised();
-    bellows_bench::run(arguments, globals)
 }
 
 fn write_man_pages(folder: &std::path::Path) -> std::io::Result<()> {
     std::fs::create_dir_all(folder)?;
     clap_mangen::generate_to(Cli::command(), folder)
-}
-
-fn warn_if_unoptimised() {
-    if cfg!(unoptimised) {
-        output::message!(
-            "warning: this executable is not optimised, so its figures say nothing about Bellows. Measure one from `cargo build --release`."
-        );
-    }
 }
 
 async fn run_image_command(command: ImageCommand, globals: &Globals) -> Result<(), Failure> {
@@ -402,12 +335,7 @@ async fn run_image_command(command: ImageCommand, globals: &Globals) -> Result<(
     }
 }
 
-fn oci_not_first(arguments: &[OsString]) -> Failure {
-    let command = arguments.first().map(|argument| argument.to_string_lossy().into_owned()).unwrap_or_default();
-    Failure::usage(format!("`oci` must be the first argument: bellows oci {command} ..."))
-}
-
-#[cfg(test)]
+#[cfg(all(test, feature = "server"))]
 mod tests {
     use super::*;
 

@@ -4,48 +4,48 @@
 //! what they share: the client of the controller, output and errors.
 //!
 //! Hidden commands and the OCI runtime are dispatched first: they fork or enter namespaces, which needs a process without threads.
+//!
+//! Without the default feature `server`, it is the client for Linux and macOS, and lacks the commands in `cli::server`.
+
+// Shared modules have parts that only server commands use. The full build finds code that no command uses.
+#![cfg_attr(not(feature = "server"), allow(dead_code))]
 
 mod appfile;
 mod builds;
 mod capabilities;
 mod cli;
+mod client_only;
+#[cfg(feature = "server")]
 mod demo;
+#[cfg(feature = "server")]
 mod dev;
 mod download;
+#[cfg(feature = "server")]
 mod ingress;
 mod listing;
+#[cfg(feature = "server")]
 mod logging;
 mod node_fit;
 mod password;
+#[cfg(feature = "server")]
 mod service_manager;
 mod tenant_scope;
 mod verbs;
 mod waiting;
 
-use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
 
 use bellows_appfile::units;
 use bellows_cli::{connection, execution, failure, globals, output, signals};
-use bellows_ingress::process::{HELPER_COMMAND, INGRESS_COMMAND};
-use bellows_runtime::handle::LauncherCommand;
 
-/// Hidden command: the demo app, started inside its containers.
-const DEMO: &str = "demo-app";
+/// Under this name the executable is only the OCI runtime.
+const OCI_RUNTIME_NAME: &str = "bellows-oci";
 
 fn main() -> ExitCode {
     execution::exit_on_panic();
-    let args: Vec<OsString> = std::env::args_os().collect();
-    if let Some(first) = verbs::oci::begins(&args) {
-        return verbs::oci::main(&args[first..]);
+    #[cfg(feature = "server")]
+    if let Some(code) = cli::server::run_before_parsing() {
+        return code;
     }
-    match args.get(1).map(OsString::as_os_str).and_then(OsStr::to_str) {
-        Some(LauncherCommand::SUBCOMMAND) => std::process::exit(bellows_runtime::launch::launcher_main()),
-        Some(INGRESS_COMMAND) => ingress::main(bellows_ingress::process::run_ingress),
-        Some(HELPER_COMMAND) => ingress::main(bellows_ingress::process::run_socket_helper),
-        Some(DEMO) => cli::run_demo_app(),
-        Some(bellows_local::enter::HOLD) => bellows_local::enter::hold_main(),
-        Some(bellows_local::enter::ENTER) => bellows_local::enter::enter_main(),
-        _ => cli::run(),
-    }
+    cli::run()
 }

@@ -8,15 +8,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::{Args, ValueEnum};
-use nix::sys::resource::{Resource, getrlimit};
 use nix::unistd::{AccessFlags, access, geteuid};
+use rustix::process::{Resource, getrlimit};
 
 use super::dockerfile::BuildkitFeature;
 use super::inputs::{self, BuildFiles, flag};
 use super::registries::RegistriesConfig;
 use super::{NamedBuild, file_error};
 use crate::failure::Failure;
-use crate::verbs::oci;
 
 /// The builders' default.
 const MAX_OPEN_FILES: u64 = 1 << 20;
@@ -61,6 +60,12 @@ impl BuilderKind {
         let text = String::from_utf8_lossy(&output.stdout);
         let mut numbers = text.split_once("version ")?.1.split('.').map(str::parse);
         Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    }
+
+    /// Returns whether the program only sends the build to a service. On macOS, podman's runs in a virtual machine.
+    fn is_remote(self) -> bool {
+        let names_service = ["CONTAINER_HOST", "CONTAINER_CONNECTION"].iter().any(|name| env::var_os(name).is_some());
+        self == Self::Docker || (self == Self::Podman && (names_service || !cfg!(target_os = "linux")))
     }
 
     /// Those of Ubuntu 22.04 lack some flags.
@@ -114,7 +119,7 @@ impl Builder {
                 runtime: None,
             });
         }
-        let runtime = can_use_own_runtime().then(|| folder.join(oci::NAME));
+        let runtime = (!kind.is_remote() && can_use_own_runtime()).then(|| folder.join(crate::OCI_RUNTIME_NAME));
         if let Some(link) = &runtime {
             env::current_exe().and_then(|own| symlink(own, link)).map_err(file_error("create", link))?;
         }
@@ -131,8 +136,13 @@ impl Builder {
         match used.filter(|feature| !self.has_buildkit && (is_limited || !feature.is_common)) {
             Some(BuildkitFeature { name, .. }) => failure.hint(format!(
                 "the build uses {name}, which this {} may lack. Docker has it with BuildKit: \
-                 run `apt install docker.io docker-buildx`, and pass --builder docker",
-                self.name()
+                 {}, and pass --builder docker",
+                self.name(),
+                if cfg!(target_os = "macos") {
+                    "install Docker Desktop"
+                } else {
+                    "run `apt install docker.io docker-buildx`"
+                }
             )),
             None => failure,
         }
@@ -161,7 +171,7 @@ impl Builder {
             });
             command.args(files.plain_dockerfile(dockerfile)?.map(|path| flag("file", path)));
             command.args(files.ignore_file().map(|path| flag("ignorefile", path)));
-            self.add_settings(&mut command)?;
+            self.add_settings(&mut command);
         }
         command.arg(flag("iidfile", id_file));
         // With a name in the builder's own storage, later builds can use the image in `FROM`.
@@ -170,7 +180,7 @@ impl Builder {
         Ok(command)
     }
 
-    fn add_settings(&self, command: &mut Command) -> Result<(), Failure> {
+    fn add_settings(&self, command: &mut Command) {
         if let Some(registries) = &self.registries {
             command.env(RegistriesConfig::VARIABLE, &registries.file);
             if self.kind == BuilderKind::Buildah {
@@ -181,15 +191,14 @@ impl Builder {
             command.arg(flag("runtime", runtime));
             // An old buildah has no other.
             command.args((!self.is_old || self.kind == BuilderKind::Podman).then_some("--cgroup-manager=cgroupfs"));
-            command.arg(ulimit("nofile", Resource::RLIMIT_NOFILE, MAX_OPEN_FILES)?);
-            command.arg(ulimit("nproc", Resource::RLIMIT_NPROC, MAX_PROCESSES)?);
+            command.arg(ulimit("nofile", Resource::Nofile, MAX_OPEN_FILES));
+            command.arg(ulimit("nproc", Resource::Nproc, MAX_PROCESSES));
         }
-        Ok(())
     }
 
-    /// Returns whether the export is an OCI layout in a folder. Otherwise it is an archive.
+    /// Returns whether the export is an OCI layout in a folder. Otherwise it is an archive: a service cannot push into a local folder.
     pub fn exports_layout(&self) -> bool {
-        self.kind != BuilderKind::Docker
+        !self.kind.is_remote()
     }
 
     pub fn export_command(&self, id: &str, path: &Path) -> Command {
@@ -212,6 +221,9 @@ fn not_installed(chosen: Option<BuilderKind>) -> Failure {
         Some(kind) => format!("{} is not installed", kind.program()),
         None => "building an image needs buildah, podman or Docker, and none is installed".to_owned(),
     };
+    if cfg!(target_os = "macos") {
+        return Failure::failed(message).hint("install Docker Desktop or podman; buildah does not run on macOS");
+    }
     let package = match chosen.unwrap_or(BuilderKind::Buildah) {
         BuilderKind::Docker => "docker.io",
         kind => kind.program(),
@@ -224,15 +236,13 @@ fn can_use_own_runtime() -> bool {
     let user_has_chosen = ["BUILDAH_RUNTIME", "BUILDAH_ISOLATION"].iter().any(|name| env::var_os(name).is_some());
     let has_apparmor = fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|state| state.starts_with(b"Y"));
     let has_selinux = Path::new("/sys/fs/selinux/enforce").exists();
-    geteuid().is_root() && !user_has_chosen && !has_apparmor && !has_selinux
+    cfg!(feature = "server") && geteuid().is_root() && !user_has_chosen && !has_apparmor && !has_selinux
 }
 
 /// Passes this process's hard limit on. The builders' default is higher than root may set without `CAP_SYS_RESOURCE`.
-fn ulimit(name: &str, resource: Resource, max: u64) -> Result<String, Failure> {
-    let (_, hard) =
-        getrlimit(resource).map_err(|error| Failure::failed(format!("cannot read the limit {name}: {error}")))?;
-    let limit = hard.min(max);
-    Ok(format!("--ulimit={name}={limit}:{limit}"))
+fn ulimit(name: &str, resource: Resource, max: u64) -> String {
+    let limit = getrlimit(resource).maximum.map_or(max, |hard| hard.min(max));
+    format!("--ulimit={name}={limit}:{limit}")
 }
 
 /// Builders refuse the `_` at the start of an app's default image name.

@@ -2,7 +2,8 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use super::help::visible_subcommands;
+use super::help::{CommandGroup, visible_subcommands};
+use crate::client_only;
 use crate::failure::Failure;
 
 /// Commands of Docker, Kubernetes and Nomad, and what does the same in Bellows.
@@ -32,7 +33,12 @@ const ADVICE: [(&[&str], &str); 16] = [
 ];
 
 /// Returns nothing if clap's own message is as good.
-pub fn failure(error: &clap::Error, root: clap::Command, arguments: &[String]) -> Option<Failure> {
+pub fn failure(
+    error: &clap::Error,
+    root: clap::Command,
+    groups: &[CommandGroup],
+    arguments: &[String],
+) -> Option<Failure> {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return None;
     }
@@ -40,6 +46,10 @@ pub fn failure(error: &clap::Error, root: clap::Command, arguments: &[String]) -
     let matches = root.clone().ignore_errors(true).try_get_matches_from(arguments).ok()?;
     if let Some(parent) = matches.subcommand_name() {
         return Some(below(root.find_subcommand(parent)?, name));
+    }
+    // The groups name the commands of both builds.
+    if root.find_subcommand(name).is_none() && groups.iter().any(|(_, names)| names.contains(&name.as_str())) {
+        return Some(client_only::lacks(name));
     }
     let advice = match name.as_str() {
         "start" | "create" | "launch" | "deploy" => run(name, arguments),

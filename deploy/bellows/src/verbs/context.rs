@@ -72,6 +72,8 @@ pub fn run(command: ContextCommand, globals: &Globals) -> Result<(), Failure> {
     let names: BTreeSet<_> = fs::read_dir(folder)?
         .flatten()
         .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(".json")?.to_owned()))
+        // On some file systems, macOS adds a file `._NAME.json`.
+        .filter(|name| !name.starts_with('.'))
         .collect();
     let (mut table, mut rows) = (Table::new(&["CONTEXT", "CONTROLLER", "CURRENT"]), Vec::new());
     for name in names {

@@ -12,6 +12,7 @@ use bellows_types::ports::{CONTROLLER_PORT, DASHBOARD_PORT};
 use clap::Args;
 use serde_json::json;
 
+use super::recovery::DEFAULT_STATE;
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::signals::ShutdownSignals;
@@ -34,8 +35,6 @@ Examples:
 Logs go to stderr. $BELLOWS_LOG sets the level, for example BELLOWS_LOG=debug.
 
 JSON: one line when it is ready: {controller, dashboard, credential, token}. token is null unless it is the leader";
-
-pub const DEFAULT_STATE: &str = "/var/lib/bellows/controller";
 
 /// Validity of the printed token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(60 * 60);
@@ -154,7 +153,7 @@ fn config(arguments: ControllerArgs) -> Result<ControllerConfig, Failure> {
         cluster: arguments.cluster,
         certificate_life: arguments.certificate_life.unwrap_or(DEFAULT_CERTIFICATE_LIFE),
         advertise: arguments.advertise,
-        permitted: arguments.allowed.into(),
+        permitted: bellows_controller::settings_from_wire(Some(arguments.allowed.into())),
         join: arguments.join,
         token: arguments.token,
         feature_level: arguments.feature_level,

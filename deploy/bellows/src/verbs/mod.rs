@@ -1,7 +1,9 @@
 //! One module for each command: its arguments and its implementation.
 
 pub mod access;
+#[cfg(feature = "server")]
 pub mod agent;
+#[cfg(feature = "server")]
 pub mod agent_check;
 pub mod apply;
 mod apply_project;
@@ -9,9 +11,11 @@ pub mod apps;
 mod backup_folder;
 pub mod completions;
 pub mod context;
+#[cfg(feature = "server")]
 pub mod controller;
 pub mod cp;
 pub mod dashboard;
+#[cfg(feature = "server")]
 pub mod demo_burst;
 pub mod doctor;
 pub mod events;
@@ -26,9 +30,11 @@ pub mod image_pull;
 pub mod image_rm;
 pub mod image_stores;
 pub mod import;
+#[cfg(feature = "server")]
 pub mod install;
 pub mod job;
 pub mod kill;
+#[cfg(feature = "server")]
 pub mod local;
 pub mod logs;
 pub mod member;
@@ -36,6 +42,7 @@ pub mod metric;
 pub mod node_rm;
 pub mod node_state;
 pub mod nodes;
+#[cfg(feature = "server")]
 pub mod oci;
 pub mod operation;
 pub mod orphan;
@@ -53,7 +60,9 @@ pub mod scale;
 pub mod schema;
 pub mod secret;
 pub mod settings;
+#[cfg(feature = "server")]
 pub mod sim_chaos;
+#[cfg(feature = "server")]
 pub mod sim_replay;
 pub mod stats;
 pub mod status;

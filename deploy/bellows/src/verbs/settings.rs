@@ -2,10 +2,9 @@
 
 use std::path::PathBuf;
 
-use bellows_controller::{PermittedOption, PermittedOptions, settings_to_wire};
 use bellows_linux::{capabilities, syscalls};
 use bellows_proto::operator::UpdateSettingsRequest;
-use bellows_proto::types::{AccessSettings, AcmeSettings, Settings};
+use bellows_proto::types::{AccessSettings, AcmeSettings, Permission, Settings};
 use bellows_types::capability::{ACCOUNTS, ROUTE_CERTIFICATES};
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -124,66 +123,67 @@ fn to_wire(allow: AllowFlags, acme: AcmeSettings, access: AccessFlags) -> Option
     let AccessFlags { require_login, require_metrics_token, shared_hosts } = access;
     let access = Some(AccessSettings { require_login, require_metrics_token, shared_hosts })
         .filter(|access| *access != AccessSettings::default());
-    Some(Settings { acme, access, ..settings_to_wire(allow.into()) })
+    Some(Settings { acme, access, ..allow.into() })
 }
 
 #[derive(Args, Debug)]
 pub struct AllowFlags {
     /// Additional Linux capability that apps of one tenant, or of all, may request with `add_capabilities`; can be repeated
     #[arg(long = "allow-capability", value_name = "[TENANT:]NAME", value_parser = allowed_capability)]
-    allowed_capabilities: Vec<PermittedOption>,
+    allowed_capabilities: Vec<Permission>,
 
     /// Additional system call that apps of one tenant, or of all, may request with `add_calls`; can be repeated
     #[arg(long = "allow-call", value_name = "[TENANT:]NAME", value_parser = allowed_call)]
-    allowed_calls: Vec<PermittedOption>,
+    allowed_calls: Vec<Permission>,
 
     /// Folder of the nodes that apps of one tenant, or of all, may mount read-only with `host_folders`; can be repeated
     #[arg(long = "allow-host-folder", value_name = "[TENANT:]PATH", value_parser = allowed_folder)]
-    allowed_folders: Vec<PermittedOption>,
+    allowed_folders: Vec<Permission>,
 
     /// The same for a folder that apps may also change
     #[arg(long = "allow-writable-host-folder", value_name = "[TENANT:]PATH", value_parser = allowed_folder)]
-    allowed_writable_folders: Vec<PermittedOption>,
+    allowed_writable_folders: Vec<Permission>,
 }
 
-fn allowed_capability(text: &str) -> Result<PermittedOption, String> {
+fn allowed_capability(text: &str) -> Result<Permission, String> {
     allowance(text, &capabilities::grantable().collect::<Vec<_>>())
 }
 
-fn allowed_call(text: &str) -> Result<PermittedOption, String> {
+fn allowed_call(text: &str) -> Result<Permission, String> {
     allowance(text, &syscalls::GRANTABLE)
 }
 
 /// `available` has the names that the runtime supports.
-fn allowance(text: &str, available: &[&str]) -> Result<PermittedOption, String> {
+fn allowance(text: &str, available: &[&str]) -> Result<Permission, String> {
     let (tenant, name) = match text.split_once(':') {
         Some((tenant, name)) => (Some(tenant.to_owned()), name),
         None => (None, text),
     };
     match available.contains(&name) {
-        true => Ok(PermittedOption { tenant, name: name.to_owned() }),
+        true => Ok(Permission { tenant, name: name.to_owned() }),
         false => Err(format!("\"{name}\" cannot be allowed; available: {}", available.join(", "))),
     }
 }
 
-fn allowed_folder(text: &str) -> Result<PermittedOption, String> {
+fn allowed_folder(text: &str) -> Result<Permission, String> {
     let (tenant, path) = text
         .split_once(':')
         .filter(|_| !text.starts_with('/'))
         .map_or((None, text), |(tenant, path)| (Some(tenant), path));
     match path.starts_with('/') && !path.split('/').any(|part| part == "..") {
-        true => Ok(PermittedOption { tenant: tenant.map(str::to_owned), name: path.to_owned() }),
+        true => Ok(Permission { tenant: tenant.map(str::to_owned), name: path.to_owned() }),
         false => Err("expected an absolute path without `..`, for example /srv/media".to_owned()),
     }
 }
 
-impl From<AllowFlags> for PermittedOptions {
+impl From<AllowFlags> for Settings {
     fn from(flags: AllowFlags) -> Self {
         Self {
             capabilities: flags.allowed_capabilities,
             calls: flags.allowed_calls,
             host_folders: flags.allowed_folders,
             writable_host_folders: flags.allowed_writable_folders,
+            ..Self::default()
         }
     }
 }

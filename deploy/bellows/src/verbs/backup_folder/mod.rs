@@ -12,7 +12,9 @@ mod restore;
 mod save;
 
 use bellows_proto::operator::{TenantRequest, Volume};
-pub(super) use restore::{checked_cluster_file, restore_volumes};
+#[cfg(feature = "server")]
+pub(super) use restore::checked_cluster_file;
+pub(super) use restore::restore_volumes;
 pub(super) use save::save;
 use sha2::{Digest, Sha256};
 

@@ -1,15 +1,14 @@
 //! `bellows restore` with a folder.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use bellows_controller::recovery;
 use bellows_proto::operator::{Volume, VolumeTarget};
 use bellows_types::Timestamp;
 use bellows_types::capability::BACKUP_FOLDERS;
 use bellows_types::reason::count;
 use serde_json::json;
 
-use super::manifest::{CLUSTER_FILE, SavedVolume, StoredBackup, volume_file};
+use super::manifest::{SavedVolume, StoredBackup, volume_file};
 use super::{authority_sha256, list_volumes};
 use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
@@ -20,11 +19,13 @@ use crate::verbs::volume::key_of;
 use crate::verbs::{operation, volume};
 
 /// Checks all files of a backup, and returns the path of the cluster's file.
-pub(in crate::verbs) fn checked_cluster_file(folder: &Path, passphrase: &str) -> Result<PathBuf, Failure> {
+#[cfg(feature = "server")]
+pub(in crate::verbs) fn checked_cluster_file(folder: &Path, passphrase: &str) -> Result<std::path::PathBuf, Failure> {
     let backup = StoredBackup::find(folder)?;
-    let file = backup.path.join(CLUSTER_FILE);
+    let file = backup.path.join(super::manifest::CLUSTER_FILE);
     // The passphrase comes first, because reading the volumes can take long.
-    recovery::restore(&file, passphrase, None, false).map_err(|error| Failure::from_error(&error))?;
+    bellows_controller::recovery::restore(&file, passphrase, None, false)
+        .map_err(|error| Failure::from_error(&error))?;
     backup.manifest.volumes.iter().try_for_each(|(key, saved)| backup.check(key, saved))?;
     backup.manifest.failed.keys().for_each(|key| warn_if_not_saved(&backup, key));
     Ok(file)

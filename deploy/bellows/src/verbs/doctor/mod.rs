@@ -3,7 +3,9 @@
 mod accounts;
 mod bundle;
 mod cluster;
+#[cfg(feature = "server")]
 mod server;
+#[cfg(feature = "server")]
 mod swap;
 
 use std::path::PathBuf;
@@ -16,13 +18,14 @@ use crate::output::{self, Table};
 
 /// Check this server and the cluster, and name the remedy for each problem
 ///
-/// The checks of kernel and firewall need root. It exits with 1 if a check fails; warnings do not count.
+/// The checks of kernel and firewall need root. It exits with 1 if a check fails; warnings do not count. The client-only build checks only the cluster.
 #[derive(clap::Args, Debug)]
 #[command(
     after_help = "Example:\n  bellows doctor --bundle support.tar\n\nJSON: a list of {check, result: ok|warning|failed, found, remedy}"
 )]
 pub struct DoctorArgs {
     /// Folder whose disk is checked
+    #[cfg(feature = "server")]
     #[arg(long, value_name = "FOLDER", default_value = "/var/lib/bellows")]
     state: PathBuf,
     /// Also write a tar archive with the results, lists and events. It has no keys, secrets, app files or logs
@@ -50,7 +53,9 @@ impl Finding {
 }
 
 pub async fn run(arguments: DoctorArgs, globals: &Globals) -> Result<(), Failure> {
-    let mut findings = server::check(&arguments.state);
+    let mut findings = Vec::new();
+    #[cfg(feature = "server")]
+    findings.extend(server::check(&arguments.state));
     findings.extend(cluster::check(globals).await);
     let mut table = Table::new(&["CHECK", "RESULT", "FOUND"]);
     for Finding { check, result, found, remedy } in &findings {

@@ -20,14 +20,12 @@ use clap::Parser;
 use arguments::{Create, Exec, OciCli, OciOptions, Verb};
 use report::Report;
 
-/// Under this name the executable is only the OCI runtime.
-pub const NAME: &str = "bellows-oci";
 pub const VERB: &str = "oci";
 
 /// Returns the index of the word at which the runtime's command line starts, if this is one.
 pub fn begins(args: &[OsString]) -> Option<usize> {
     let called = args.first().map(Path::new).and_then(Path::file_name);
-    if called.is_some_and(|name| name == NAME) {
+    if called.is_some_and(|name| name == crate::OCI_RUNTIME_NAME) {
         return Some(0);
     }
     args.get(1).is_some_and(|word| word == VERB).then_some(1)
