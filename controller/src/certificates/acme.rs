@@ -11,11 +11,13 @@ use bellows_core::task::{AcmeResult, AcmeStep, HttpChallenge};
 use bellows_registry::blocking;
 use bellows_types::wire::truncated;
 use bellows_types::{Millis, error_chain};
+use http::StatusCode;
 use instant_acme::{
     Account, AccountBuilder, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewAccount, NewOrder,
     Order, OrderStatus, Problem, RetryPolicy,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use tokio::time::Instant;
 
 use super::pem::read_certificate;
 use super::transport::AcmeTransport;
@@ -26,6 +28,10 @@ use crate::cluster_key::ClusterKey;
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
 /// Authorities may reject any nonce, and the client gives up on the third in a row.
 const NONCE_RETRIES: usize = 2;
+/// How long the download of a certificate is tried. Each issued one counts for the authority's weekly limit.
+const DOWNLOAD_FOR: Duration = Duration::from_secs(86_400);
+const FIRST_DOWNLOAD_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_DOWNLOAD_PAUSE: Duration = Duration::from_secs(300);
 
 #[derive(Debug, thiserror::Error)]
 enum AcmeError {
@@ -161,8 +167,15 @@ impl AcmeClient<'_> {
         let key = KeyPair::generate()?;
         let mut request = CertificateParams::new([host.to_owned()])?;
         request.distinguished_name = DistinguishedName::new();
-        order.finalize_csr(request.serialize_request(&key)?.der()).await?;
-        let pem = format!("{}\n{}", order.poll_certificate(&POLLING).await?, key.serialize_pem());
+        let chain = match order.finalize_csr(request.serialize_request(&key)?.der()).await {
+            Ok(()) => self.download(order, host).await?.ok_or(AcmeError::Invalid)?,
+            Err(error) if self.transport.error_status().is_some_and(|status| status.is_client_error()) => {
+                return Err(error.into());
+            }
+            // The authority may have issued the certificate although its answer is lost.
+            Err(error) => self.download(order, host).await?.ok_or(error)?,
+        };
+        let pem = format!("{chain}\n{}", key.serialize_pem());
         let facts = read_certificate(pem.as_bytes()).map_err(AcmeError::Unfit)?;
         if let Some(problem) = unfit_certificate(&Ok(facts.clone()), host, self.clock.now()) {
             return Err(AcmeError::Unfit(problem));
@@ -174,6 +187,36 @@ impl AcmeClient<'_> {
             not_after: facts.not_after,
         })
     }
+
+    /// Outlasts an outage of the authority, because only this task has the certificate's key. Returns `None` if the
+    /// authority has not begun to issue the certificate.
+    async fn download(&self, order: &mut Order, host: &str) -> Result<Option<String>, AcmeError> {
+        let (deadline, mut pause) = (Instant::now() + DOWNLOAD_FOR, FIRST_DOWNLOAD_PAUSE);
+        loop {
+            let error = match try_download(order).await {
+                Ok(chain) => return Ok(chain),
+                Err(error) => error,
+            };
+            let is_rejected = |status: StatusCode| status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS;
+            let is_final = order.state().status == OrderStatus::Invalid
+                || order.state().error.is_some()
+                || (self.transport.error_status().is_some_and(is_rejected) && !error.is("badNonce"));
+            let wait = self.transport.retry_after().unwrap_or_default().max(pause);
+            if is_final || Instant::now() + wait > deadline {
+                return Err(error);
+            }
+            tracing::warn!(host, error = ?error_chain(&error), ?wait, "cannot download a certificate yet");
+            tokio::time::sleep(wait).await;
+            pause = (pause * 2).min(LONGEST_DOWNLOAD_PAUSE);
+        }
+    }
+}
+
+async fn try_download(order: &mut Order) -> Result<Option<String>, AcmeError> {
+    if order.state().status == OrderStatus::Ready && order.refresh().await?.status == OrderStatus::Ready {
+        return Ok(None);
+    }
+    Ok(Some(order.poll_certificate(&POLLING).await?))
 }
 
 /// An order for one host has at most one authorization.

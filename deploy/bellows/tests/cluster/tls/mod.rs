@@ -112,6 +112,23 @@ fn one_order_gives_every_node_the_certificate_without_waking_the_app() {
 }
 
 #[test]
+fn a_busy_authority_is_asked_again_and_its_certificate_is_kept() {
+    bellows_testkit::needs::programs(&["python3"]);
+    let cluster = start(1);
+    let (cli, node) = (&cluster.cli, cluster.ingresses[0]);
+    let mut pebble = Pebble::start(cluster.state(), node, 90 * DAY);
+    let proxy = pebble.make_busy();
+    pebble.choose(cli);
+    pebble.trust(cli);
+    cli.apply(&site("web", "{host: shop.test, tls: auto}"), &[]);
+    expect_page("shop.test", tls_address(node), &pebble.root);
+    let events = format!("{:?}", cli.json_lines(&["events", "--kind", "certificate"]));
+    assert!(pebble.orders() == 1 && !events.contains("failed"), "{events}");
+    drop((proxy, pebble));
+    cluster.clean_up();
+}
+
+#[test]
 fn a_failed_validation_is_explained_and_a_short_certificate_is_renewed() {
     let cluster = start(1);
     let (cli, node) = (&cluster.cli, cluster.ingresses[0]);

@@ -1,7 +1,7 @@
 //! Let's Encrypt's test authority, with a name server that gives every host one address.
 
 use std::fs::File;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -9,10 +9,10 @@ use bellows_testkit::needs;
 use serde_json::json;
 
 use super::path;
-use crate::eventually;
 use crate::support::cli::{BackgroundProcess, Cli};
 use crate::support::cluster_processes::free_port;
 use crate::support::http::curl;
+use crate::{TIMEOUT, eventually};
 
 pub(super) struct Pebble {
     directory: String,
@@ -56,6 +56,20 @@ impl Pebble {
         });
         std::fs::write(&root, pem).expect("writable");
         Self { directory: format!("https://{listen}/dir"), root, certificate, log, _processes: processes }
+    }
+
+    /// Puts a proxy in front of it that answers each kind of request as busy once, and loses some answers.
+    pub(super) fn make_busy(&mut self) -> BackgroundProcess {
+        let (port, key) = (free_port(), self.certificate.with_extension("key"));
+        let authority = self.directory.trim_start_matches("https://").trim_end_matches("/dir");
+        let mut proxy = Command::new(needs::program("python3"));
+        proxy.args(["-I", "-c", include_str!("busy_authority.py"), &port.to_string(), authority]);
+        let log = File::options().append(true).open(&self.log).expect("writable");
+        let proxy = BackgroundProcess::start(proxy.arg(&self.certificate).arg(key).stderr(log));
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        eventually(|| TcpStream::connect_timeout(&address, TIMEOUT).map_err(|error| error.to_string()));
+        self.directory = format!("https://{address}/dir");
+        proxy
     }
 
     /// Makes it the cluster's authority, which the controllers do not trust yet.
