@@ -12,6 +12,7 @@ const UNITS = {
   replicas: { format: compact, least: 1, steps: DECIMAL_STEPS },
   number: { format: compact, least: 1 },
   per_second: { format: (value) => `${compact(value)}/s`, least: 1 },
+  per_hour: { format: (value) => `${compact(value)}/h`, least: 0.001 },
   milliseconds: { format: (value) => (value >= 1000 ? `${rounded(value / 1000)} s` : `${rounded(value)} ms`), least: 1 },
   cpus: { format: (value) => (value >= 1 ? `${compact(value)} CPU` : `${rounded(value * 1000)}m`), least: 0.01 },
   mebibytes: {

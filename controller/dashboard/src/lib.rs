@@ -33,8 +33,8 @@ use tokio::sync::Semaphore;
 pub use pages::{PageKind, render_on_leader, render_without_leader};
 pub use reading::{CoreReader, CoreSource, read_rows, read_value};
 pub use source::{
-    AppSample, CLUSTER, Overview, PageAction, PageClient, PageHost, SampleResolution, SignalSample, TrafficSummary,
-    UsageSample, ViewSource,
+    AppSample, CLUSTER, FleetSample, MeanAndPeak, Overview, PageAction, PageClient, PageHost, SampleResolution,
+    SignalSample, TrafficSummary, UsageSample, ViewSource,
 };
 
 const MAX_OPEN_PAGES: usize = 64;

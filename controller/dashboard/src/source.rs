@@ -6,12 +6,14 @@ use std::time::Duration;
 use bellows_core::model::App;
 use bellows_core::model::access::Account;
 use bellows_core::view::demand::{ScalingSignal, SignalRow};
+use bellows_core::view::pools::PoolRow;
 use bellows_proto::member::{PageContent, PageRequest};
 use bellows_proto::node::call::Body as CallBody;
 use bellows_proto::node::call_reply::Body as ReplyBody;
 use bellows_proto::operator::{
     self as wire, AppLogRequest, AppLogResponse, ClusterProblem, Event, Explanation, Member, Operation,
 };
+use bellows_types::pool::HourlyPrice;
 use bellows_types::{AppId, Millis, NodeId, ReplicaId, Timestamp};
 use tokio::sync::watch;
 use tonic::Status;
@@ -105,6 +107,9 @@ pub trait ViewSource: CoreSource {
         resolution: SampleResolution,
         since_unix_ms: u64,
     ) -> Vec<(u64, SignalSample)>;
+
+    /// As `samples`. There are none for the time without node pools.
+    fn fleet(&self, resolution: SampleResolution, since_unix_ms: u64) -> Vec<(u64, FleetSample)>;
 
     fn traffic(&self, app: AppId) -> TrafficSummary;
 
@@ -216,6 +221,36 @@ pub struct UsageSample {
     pub memory_reserved: f32,
     /// Of a single replica.
     pub memory_of_largest: f32,
+}
+
+/// The rented servers of all node pools.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct FleetSample {
+    pub servers: MeanAndPeak,
+    /// In the currency of the pools' prices. `None` without prices.
+    pub hourly_cost: Option<MeanAndPeak>,
+}
+
+impl FleetSample {
+    /// Returns `None` without pools.
+    pub fn of(pools: &[PoolRow]) -> Option<Self> {
+        let servers = pools.iter().map(|pool| pool.rented as f32).reduce(|sum, servers| sum + servers)?;
+        let costs = pools.iter().filter_map(PoolRow::hourly_cost).map(|cost| cost.0 as f32 / HourlyPrice::UNIT as f32);
+        Some(Self { servers: servers.into(), hourly_cost: costs.reduce(|sum, cost| sum + cost).map(Into::into) })
+    }
+}
+
+/// A figure during one interval.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct MeanAndPeak {
+    pub mean: f32,
+    pub peak: f32,
+}
+
+impl From<f32> for MeanAndPeak {
+    fn from(reading: f32) -> Self {
+        Self { mean: reading, peak: reading }
+    }
 }
 
 /// In the unit of its [`ScalingSignal`].

@@ -3,6 +3,7 @@
 //! The keys of records are unique, so members merge their histories by adding what they lack.
 
 mod audit;
+pub(crate) mod fleet;
 pub(crate) mod usage;
 
 use std::collections::BTreeMap;
@@ -42,10 +43,13 @@ pub(crate) enum Series {
     CoarseUsage = 6,
     FineSignals = 7,
     CoarseSignals = 8,
+    /// Only a leader with node pools records these. See [`fleet`].
+    FineFleet = 9,
+    CoarseFleet = 10,
 }
 
 /// Most records and bytes of each series.
-const LIMITS: [(usize, usize); 9] = [
+const LIMITS: [(usize, usize); 11] = [
     (10_000, 4 << 20),
     (30_000, 8 << 20),
     (720, 16 << 20),
@@ -55,6 +59,8 @@ const LIMITS: [(usize, usize); 9] = [
     (750, 16 << 20),
     (720, 12 << 20),
     (750, 12 << 20),
+    (720, 1 << 20),
+    (750, 1 << 20),
 ];
 
 pub(crate) struct History {

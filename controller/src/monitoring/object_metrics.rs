@@ -20,6 +20,7 @@ use bellows_dashboard::read_rows;
 use bellows_proto::operator::App;
 use bellows_types::Resources;
 use bellows_types::app::CertificateSource;
+use bellows_types::pool::HourlyPrice;
 use serde_json::{Value, json};
 use tonic::Status;
 
@@ -180,6 +181,11 @@ impl Families {
             &[name],
             (!pool.problems.is_empty()).into(),
         );
+        if let Some(cost) = pool.hourly_cost() {
+            let family =
+                ("pool_hourly_cost", "What the pool's servers cost in one hour, in the currency of its price.");
+            self.add(family, &[name], cost.0 as f64 / HourlyPrice::UNIT as f64);
+        }
     }
 
     fn add_volume(&mut self, volume: &VolumeRow) {

@@ -6,10 +6,11 @@ use std::time::Instant;
 use bellows_core::Core;
 use bellows_core::view::demand::DemandRow;
 use bellows_core::view::usage::AppUsage;
-use bellows_dashboard::{AppSample, CLUSTER, SampleResolution, SignalSample, UsageSample, read_rows};
+use bellows_dashboard::{AppSample, CLUSTER, FleetSample, SampleResolution, SignalSample, UsageSample, read_rows};
 use bellows_types::{AppId, Bytes, CpuMilli, NodeId};
 use tonic::Status;
 
+use crate::history::fleet::{encode_fleet, merge_fleet};
 use crate::history::usage::{SignalKey, encode_signals, encode_usage, merge_signals, merge_usage};
 use crate::history::{History, Series};
 use crate::services::Services;
@@ -31,6 +32,8 @@ pub(crate) const USAGE: SampleKind =
     SampleKind { fine: Series::FineUsage, coarse: Series::CoarseUsage, merge: merge_usage };
 pub(crate) const SIGNALS: SampleKind =
     SampleKind { fine: Series::FineSignals, coarse: Series::CoarseSignals, merge: merge_signals };
+pub(crate) const FLEET: SampleKind =
+    SampleKind { fine: Series::FineFleet, coarse: Series::CoarseFleet, merge: merge_fleet };
 
 impl SampleKind {
     pub(crate) fn series(&self, resolution: SampleResolution) -> Series {
@@ -55,6 +58,7 @@ pub(crate) async fn record_samples(services: Services) {
             }
         }
         let Ok((usage, nodes)) = read_usage(&services).await else { continue };
+        let Ok(fleet) = services.driver.read(|core| FleetSample::of(&core.view().pools())).await else { continue };
         interval.apps.retain(|app, _| usage.contains_key(app));
         let mut telemetry = services.telemetry.lock();
         telemetry.apps.retain(|app, _| usage.contains_key(app));
@@ -76,7 +80,11 @@ pub(crate) async fn record_samples(services: Services) {
         }
         drop(telemetry);
         if has_led && services.driver.leads() {
-            add_records(&services.history, services.clock.now().0, &samples, &interval, &usage);
+            let now = services.clock.now().0;
+            add_records(&services.history, now, &samples, &interval, &usage);
+            if let Some(fleet) = fleet {
+                add_record(&services.history, &FLEET, now, encode_fleet(fleet));
+            }
         }
     }
 }

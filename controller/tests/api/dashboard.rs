@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use bellows_controller::{Controller, ControllerConfig};
-use bellows_types::pool::PoolSpec;
+use bellows_types::pool::{HourlyPrice, PoolSpec};
 use bellows_types::{Bytes, CpuMilli, Millis, Resources};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -110,9 +110,37 @@ async fn a_pool_is_listed_with_the_failure_of_its_provider() {
     let controller = Controller::start(config).await.expect("the controller starts");
     let (mut stream, mut seen) =
         (ask(controller.dashboard_address(), "/updates/pools", "localhost").await, String::new());
-    for text in ["burst", "0 to 20", "4 CPU, 8 GiB", "&lt;b&gt;no quota"] {
+    for text in ["burst", "0 to 20", "4 CPU, 8 GiB", "&lt;b&gt;no quota", "give the pools a price"] {
         read_until(&mut stream, &mut seen, text).await;
     }
+    assert!(!seen.contains("Cost now") && !seen.contains("0/h"), "{seen}");
+    controller.shutdown().await;
+}
+
+#[tokio::test]
+async fn the_cost_of_a_pool_is_shown_beside_that_of_its_peak() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let pool = PoolSpec {
+        name: "burst".to_owned(),
+        size: Resources { cpu: CpuMilli(4_000), memory: Bytes(8 << 30) },
+        min: 3,
+        max: 3,
+        join_timeout: Millis(600_000),
+        unneeded_after: Millis(60_000),
+        provider: vec!["true".to_owned()],
+        price: Some(HourlyPrice(120_000)),
+        is_spot: true,
+        ..PoolSpec::default()
+    };
+    let config = ControllerConfig { pools: vec![pool], ..config(dir.path()) };
+    let controller = Controller::start(config).await.expect("the controller starts");
+    let address = controller.dashboard_address();
+    let (mut stream, mut seen) = (ask(address, "/updates/pools", "localhost").await, String::new());
+    for text in ["spot", "0.12 for each server", "for 3 servers", "with 0.360/h all that time", ",0.36,0.36"] {
+        read_until(&mut stream, &mut seen, text).await;
+    }
+    let mut metrics = ask(address, "/metrics", "localhost").await;
+    read_until(&mut metrics, &mut String::new(), "bellows_pool_hourly_cost{pool=\"burst\"} 0.36\n").await;
     controller.shutdown().await;
 }
 

@@ -6,7 +6,7 @@ use crate::plan::retire::drain_deadline;
 use crate::state::pools::DeliveredServer;
 use bellows_types::NodeId;
 use bellows_types::feature_level;
-use bellows_types::pool::PoolSpec;
+use bellows_types::pool::{HourlyPrice, PoolSpec};
 
 use super::View;
 use crate::context::ClusterView;
@@ -28,6 +28,15 @@ pub struct PoolRow {
     pub servers: Vec<PoolServerRow>,
     /// Each as "cause; what to do".
     pub problems: Vec<String>,
+    /// The servers that may exist, also those that are starting or being deleted.
+    pub rented: u64,
+}
+
+impl PoolRow {
+    /// Returns `None` for a pool without a price.
+    pub fn hourly_cost(&self) -> Option<HourlyPrice> {
+        Some(HourlyPrice(self.spec.as_ref()?.price?.0.saturating_mul(self.rented)))
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -53,6 +62,7 @@ impl View<'_> {
                 spec: Some(pool.spec.clone()),
                 servers: shown.map(row).collect(),
                 problems: problems(&view, pool, &servers),
+                rented: servers.iter().filter(|server| server.may_exist).count() as u64,
             }
         });
         configured.chain(unconfigured(&view)).collect()
@@ -82,6 +92,7 @@ fn unconfigured(view: &ClusterView<'_>) -> impl Iterator<Item = PoolRow> {
     pools.into_iter().map(|(name, servers)| PoolRow {
         name: name.to_owned(),
         spec: None,
+        rented: servers.len() as u64,
         servers,
         problems: vec![problem.to_owned()],
     })

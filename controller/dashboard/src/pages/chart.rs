@@ -25,6 +25,8 @@ pub(super) enum ChartUnit {
     Replicas,
     Number,
     PerSecond,
+    /// An amount of money, which may be a fraction of a cent.
+    PerHour,
     Milliseconds,
     Cpus,
     Mebibytes,
@@ -112,7 +114,11 @@ impl<'a> Chart<'a> {
             for line in &self.lines {
                 text.push(',');
                 if let Some(value) = line.values[index] {
-                    let factor = if value < 10.0 { 1e3 } else { 10.0 };
+                    let factor = match self.unit {
+                        ChartUnit::PerHour => 1e5,
+                        _ if value < 10.0 => 1e3,
+                        _ => 10.0,
+                    };
                     write!(text, "{}", (value * factor).round() / factor).expect("a string can grow");
                 }
             }

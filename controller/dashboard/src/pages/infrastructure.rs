@@ -14,6 +14,7 @@ use super::table::SortKey::{Number, Text};
 use super::table::{Column, text};
 use super::text::sentence;
 use super::view::PageView;
+use crate::source::FleetSample;
 
 /// Returns the used bytes, and those that apps can use in all. The file system takes the rest of the size.
 fn fill(volume: &VolumeRow) -> Option<(u64, u64)> {
@@ -63,27 +64,35 @@ impl PageView<'_> {
         let servers =
             pools.iter().flat_map(|pool| pool.servers.iter().map(|server| (pool.name.clone(), server.clone())));
         let servers: Vec<_> = servers.collect();
-        let columns: [Column<PoolRow>; 5] = [
+        let columns: [Column<PoolRow>; 6] = [
             ("Pool", |pool| text(&pool.name)),
             ("State", |pool| Text(pool.problems.concat().into())),
             ("Servers", |pool| Number(pool.servers.len() as u64)),
             ("Server size", |pool| Number(pool.spec.as_ref().map_or(0, |spec| spec.size.cpu.0))),
+            ("Cost", |pool| Number(pool.hourly_cost().map_or(0, |cost| cost.0))),
             ("Labels", |pool| Text(pool.spec.as_ref().map(|spec| labels(&spec.labels)).unwrap_or_default().into())),
         ];
-        let has_pools = !pools.is_empty();
+        let fleet = FleetSample::of(&pools);
         let table = self.table("pools", pools, &columns, |pool| {
             [
-                html! { strong { (pool.name) } },
+                html! { strong { (pool.name) } @if pool.spec.as_ref().is_some_and(|spec| spec.is_spot) { small { "spot" } } },
                 html! {
                     (if pool.problems.is_empty() { badge(Tone::Good, "active") } else { badge(Tone::Bad, "trouble") })
                     @for problem in &pool.problems { small.detail { (self.advice(problem, ("pool", &pool.name))) } }
                 },
                 html! { (pool.servers.len()) @if let Some(spec) = &pool.spec { small { (spec.min) " to " (spec.max) } } },
                 html! { @if let Some(spec) = &pool.spec { (cores(spec.size.cpu.0)) ", " (bytes(spec.size.memory.0)) } },
+                match pool.hourly_cost().zip(pool.spec.as_ref().and_then(|spec| spec.price)) {
+                    Some((cost, price)) => html! { (cost) "/h" small { (price) " for each server" } },
+                    None => no_value(),
+                },
                 html! { @if let Some(spec) = &pool.spec { span.quiet { (labels(&spec.labels)) } } },
             ]
         });
-        Ok(html! { (table) @if has_pools { (section("Servers", self.pool_servers(servers))) } })
+        Ok(html! {
+            (table)
+            @if let Some(fleet) = fleet { (self.pool_cost(fleet)) (section("Servers", self.pool_servers(servers))) }
+        })
     }
 
     fn pool_servers(&self, servers: Vec<(String, PoolServerRow)>) -> Markup {

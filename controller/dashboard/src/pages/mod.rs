@@ -7,6 +7,7 @@ mod app_list;
 mod attention;
 mod chart;
 mod charts;
+mod cost;
 mod details;
 mod events;
 mod infrastructure;

@@ -8,9 +8,9 @@ use maud::{Markup, html};
 
 use super::parts::duration;
 use super::view::PageView;
-use crate::source::{AppSample, SampleResolution, SignalSample, UsageSample};
+use crate::source::{AppSample, FleetSample, SampleResolution, SignalSample, UsageSample};
 
-const HOUR_MS: u64 = 3_600_000;
+pub(super) const HOUR_MS: u64 = 3_600_000;
 pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
 const RANGES: [(&str, u64); 5] =
     [("5m", HOUR_MS / 12), ("15m", HOUR_MS / 4), ("1h", HOUR_MS), ("6h", 6 * HOUR_MS), ("24h", DAY_MS)];
@@ -26,6 +26,8 @@ pub(super) struct TimelinePoint {
     pub(super) usage: Option<UsageSample>,
     /// In the order in which the signals were requested.
     pub(super) signals: Vec<Option<SignalSample>>,
+    /// Only in the timeline of the node pools, which has nothing else.
+    pub(super) fleet: Option<FleetSample>,
 }
 
 impl TimelinePoint {
@@ -54,12 +56,30 @@ impl PageView<'_> {
 
     /// Returns the points of the last `length_ms`, the oldest first. They begin where the app's data begins.
     pub(super) fn timeline(&self, app: AppId, signals: &[ScalingSignal], length_ms: u64) -> Vec<TimelinePoint> {
+        self.last_points(length_ms, |resolution, since| self.points(app, signals, resolution, since))
+    }
+
+    /// As `timeline`, for the servers of the node pools.
+    pub(super) fn fleet_timeline(&self, length_ms: u64) -> Vec<TimelinePoint> {
+        self.last_points(length_ms, |resolution, since| {
+            let point = |(at_unix_ms, fleet)| TimelinePoint {
+                at_unix_ms,
+                length_ms: resolution.interval().as_millis() as u64,
+                fleet: Some(fleet),
+                ..TimelinePoint::default()
+            };
+            self.source.fleet(resolution, since).into_iter().map(point).collect()
+        })
+    }
+
+    fn last_points(
+        &self,
+        length_ms: u64,
+        read: impl Fn(SampleResolution, u64) -> Vec<TimelinePoint>,
+    ) -> Vec<TimelinePoint> {
         let since = self.source.now().0.saturating_sub(length_ms);
-        let mut points = self.points(app, signals, SampleResolution::Fine, since);
-        if length_ms > HOUR_MS {
-            points = with_older(points, self.points(app, signals, SampleResolution::Coarse, since));
-        }
-        points
+        let fine = read(SampleResolution::Fine, since);
+        if length_ms > HOUR_MS { with_older(fine, read(SampleResolution::Coarse, since)) } else { fine }
     }
 
     fn points(
@@ -79,6 +99,7 @@ impl PageView<'_> {
             sample,
             usage: usage.get(&at_unix_ms).copied(),
             signals: signals.iter().map(|signal| signal.get(&at_unix_ms).copied()).collect(),
+            fleet: None,
         };
         samples.into_iter().map(point).skip_while(TimelinePoint::is_empty).collect()
     }

@@ -4,8 +4,8 @@ use bellows_core::model::access::Account;
 use bellows_core::model::{App, split_key};
 use bellows_core::view::demand::ScalingSignal;
 use bellows_dashboard::{
-    AppSample, CoreReader, CoreSource, PageAction, SampleResolution, SignalSample, TrafficSummary, UsageSample,
-    ViewSource,
+    AppSample, CoreReader, CoreSource, FleetSample, PageAction, SampleResolution, SignalSample, TrafficSummary,
+    UsageSample, ViewSource,
 };
 use bellows_proto::node::LoggedApp;
 use bellows_proto::operator::set_node_state_request::State;
@@ -21,10 +21,11 @@ use crate::api::operators::read::streams;
 use crate::auth::ApiCall;
 use crate::calls::{CallBody, ReplyBody};
 use crate::diagnosis::{last_log_line, problems};
+use crate::history::fleet::decode_fleet;
 use crate::history::usage::{SignalKey, find_signal, find_usage};
 use crate::services::Services;
 use crate::telemetry::samples::find_sample;
-use crate::telemetry::sampling::{REQUESTS, SIGNALS, USAGE};
+use crate::telemetry::sampling::{FLEET, REQUESTS, SIGNALS, USAGE};
 
 /// The controller as one visitor may see it.
 pub(crate) struct VisitorSource<'s> {
@@ -102,6 +103,10 @@ impl ViewSource for VisitorSource<'_> {
     ) -> Vec<(u64, SignalSample)> {
         let key = SignalKey::from(signal);
         self.services.history.samples(SIGNALS.series(resolution), since_unix_ms, |record| find_signal(record, app, key))
+    }
+
+    fn fleet(&self, resolution: SampleResolution, since_unix_ms: u64) -> Vec<(u64, FleetSample)> {
+        self.services.history.samples(FLEET.series(resolution), since_unix_ms, decode_fleet)
     }
 
     fn traffic(&self, app: AppId) -> TrafficSummary {

@@ -2,6 +2,7 @@
 
 use bellows_proto::operator::{ListPoolsRequest, Pool, ResumePoolsRequest};
 use bellows_types::capability::POOLS;
+use bellows_types::pool::HourlyPrice;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
@@ -18,6 +19,8 @@ Pools are set with `bellows controller --pools FILE`, one YAML document for each
   name: burst
   size: {cpu: 4, memory: 15Gi}      # what one server offers to replicas
   labels: {zone: a}
+  price: 0.12                       # of one server for one hour, in any currency
+  spot: true                        # the cloud can take servers back, so they get no volumes
   min: 0
   max: 20
   headroom: 20%                     # or a number of servers
@@ -32,7 +35,7 @@ Example:
 pub enum PoolCommand {
     /// List the pools and their servers
     #[command(
-        after_help = "Example:\n  bellows pool ls\n\nJSON: a list of {pool, cpu_milli, memory_bytes, labels, min, max, problems, servers: [{key, state, detail}]}"
+        after_help = "Columns: PRICE is that of one server for one hour. COST/H is what the pool's servers cost now, including those that are starting or being deleted. Both need a `price`.\n\nExample:\n  bellows pool ls\n\nJSON: a list of {pool, cpu_milli, memory_bytes, labels, min, max, price, spot, hourly_cost, problems, servers: [{key, state, detail}]}"
     )]
     Ls,
     /// Let the pools delete servers again after a restored backup
@@ -57,15 +60,19 @@ pub async fn run(command: PoolCommand, globals: &Globals) -> Result<(), Failure>
 fn view(pool: &Pool) -> Value {
     let servers: Value =
         pool.servers.iter().map(|one| json!({ "key": one.key, "state": one.state, "detail": one.detail })).collect();
+    let amount = |millionths: Option<u64>| millionths.map(|millionths| millionths as f64 / HourlyPrice::UNIT as f64);
     json!({
         "pool": pool.name, "cpu_milli": pool.size.map(|size| size.cpu_milli),
         "memory_bytes": pool.size.map(|size| size.memory_bytes), "labels": pool.labels,
         "min": pool.min, "max": pool.max, "problems": pool.problems, "servers": servers,
+        "price": amount(pool.price_millionths), "spot": pool.spot, "hourly_cost": amount(pool.hourly_cost_millionths),
     })
 }
 
 fn print(pools: &[Pool]) -> Result<(), Failure> {
-    let mut table = Table::new(&["POOL", ">SERVERS", ">MIN", ">MAX", ">CPU", ">MEMORY", "LABELS"]);
+    let mut table =
+        Table::new(&["POOL", ">SERVERS", ">MIN", ">MAX", ">CPU", ">MEMORY", "SPOT", ">PRICE", ">COST/H", "LABELS"]);
+    let amount = |millionths: Option<u64>| millionths.map_or("-".to_owned(), |amount| HourlyPrice(amount).to_string());
     let mut servers = Table::new(&["SERVER", "STATE", "DETAIL"]);
     for pool in pools {
         let (cpu, memory) =
@@ -78,6 +85,9 @@ fn print(pools: &[Pool]) -> Result<(), Failure> {
             pool.max.to_string(),
             cpu,
             memory,
+            if pool.spot { "yes" } else { "no" }.to_owned(),
+            amount(pool.price_millionths),
+            amount(pool.hourly_cost_millionths),
             labels.join(" "),
         ]);
         pool.servers.iter().for_each(|one| servers.row(vec![one.key.clone(), one.state.clone(), one.detail.clone()]));

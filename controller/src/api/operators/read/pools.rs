@@ -13,7 +13,9 @@ impl Services {
     }
 }
 
-fn pool_to_wire(PoolRow { name, spec, servers, problems }: PoolRow) -> Pool {
+fn pool_to_wire(row: PoolRow) -> Pool {
+    let hourly_cost = row.hourly_cost();
+    let PoolRow { name, spec, servers, problems, .. } = row;
     let server = |PoolServerRow { key, state, detail }| PoolServerStatus { key, state: state.to_owned(), detail };
     let size = spec.as_ref().map(|spec| spec.size.into());
     let spec = spec.unwrap_or_default();
@@ -25,5 +27,8 @@ fn pool_to_wire(PoolRow { name, spec, servers, problems }: PoolRow) -> Pool {
         max: spec.max,
         servers: servers.into_iter().map(server).collect(),
         problems,
+        price_millionths: spec.price.map(|price| price.0),
+        spot: spec.is_spot,
+        hourly_cost_millionths: hourly_cost.map(|cost| cost.0),
     }
 }
