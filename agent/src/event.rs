@@ -53,8 +53,11 @@ pub(crate) enum DriverEvent {
     },
     /// Asks for the images in use, before a garbage collection.
     ReleaseUnusedImages(oneshot::Sender<BTreeSet<String>>),
-    /// The leader says whether this node is being drained.
-    Draining(bool),
+    /// The leader says whether this node is being drained, and how far the drain for a shutdown is.
+    Draining {
+        is_draining: bool,
+        shutdown: Option<bellows_types::report::ShutdownProgress>,
+    },
     /// The leader names the images to have ready.
     KeepImages(Vec<String>),
     /// Other nodes reach the ingress at another address now.

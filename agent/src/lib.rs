@@ -60,4 +60,5 @@ pub use node::limits::raise_descriptor_limit;
 pub use replicas::containers::ContainerRuntime;
 pub use state_dir::StateError;
 pub use state_dir::journal::JournalError;
+pub use state_dir::shutdown::ShutdownFiles;
 pub use wire::convert::InvalidMessage;

@@ -3,6 +3,7 @@
 
 mod effects;
 mod routing;
+mod shutdown;
 mod standby;
 mod volumes;
 
@@ -12,12 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_agent_core::{
-    AgentCore, Effect, Fence, Input, Leadership, Record, ReplicaId, Resources, RunSpec, SessionId, SpecDigest,
+    AgentCore, Effect, Fence, Input, Leadership, NodeUsage, Record, ReplicaId, Resources, RunSpec, SessionId,
+    SpecDigest,
 };
 use bellows_proto::types::AppSpec;
 use bellows_runtime::handle::MachineUsage;
 use bellows_types::error_chain;
-use bellows_types::report::ReportPacker;
+use bellows_types::report::{ReportPacker, ShutdownProgress};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -97,6 +99,8 @@ pub(crate) struct LeaderConnection {
     stream: Option<(SessionId, Fence, SessionSender)>,
     interval: Option<Duration>,
     wants_volumes: bool,
+    /// The latest one of this session.
+    shutdown: Option<ShutdownProgress>,
     /// `None` for a leader that needs complete heartbeats.
     packer: Option<ReportPacker>,
     /// `None` while a measurement is under way.
@@ -191,7 +195,7 @@ impl Driver {
                 DriverEvent::VolumeFrozen { key, frozen } => inputs.extend(self.set_volume_frozen(key, frozen)),
                 DriverEvent::ReleaseUnusedImages(reply) => drop(reply.send(self.core.release_unused_images())),
                 DriverEvent::KeepImages(digests) => self.images.keep(&digests),
-                DriverEvent::Draining(is_draining) => self.data_plane.set_draining(is_draining),
+                DriverEvent::Draining { is_draining, shutdown } => self.take_drain_state(is_draining, shutdown),
                 DriverEvent::LinkAddressChanged => self.announce_link_address(),
                 DriverEvent::InventoryRequested => {
                     self.connection.packer.iter_mut().for_each(ReportPacker::request_inventory)
@@ -223,6 +227,7 @@ impl Driver {
         let LeaderGreeting { leadership, session, heartbeat, wants_volumes, wants_summaries, sender } = greeting;
         self.connection.packer = wants_summaries.then(ReportPacker::default);
         self.connection.wants_volumes = wants_volumes;
+        self.connection.shutdown = None;
         self.connection.stream = Some((session, leadership.fence, sender));
         self.connection.interval = (!heartbeat.is_zero()).then_some(heartbeat);
         Input::Greeting { leadership, session }
@@ -262,7 +267,8 @@ impl Driver {
         {
             tracing::error!(error = error_chain(&error), "cannot record the contact with the leader");
         }
-        Input::Heartbeat { load }
+        self.record_shutdown_progress();
+        Input::Heartbeat { load: NodeUsage { shutdown_in: self.time_to_shutdown(), ..load } }
     }
 
     /// Adds up to a tenth of jitter, so that agents that started together do not report together.

@@ -316,7 +316,7 @@ impl SessionClient {
                 }
                 Some(to_agent::Body::Notice(notice)) => {
                     self.statistics.link_peers.send_replace(notice.peers);
-                    DriverEvent::Draining(notice.draining)
+                    DriverEvent::Draining { is_draining: notice.draining, shutdown: notice.shutdown.map(Into::into) }
                 }
                 body => driver_event(session, body)?,
             };

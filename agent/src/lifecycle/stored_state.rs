@@ -51,7 +51,7 @@ impl StoredState {
         let usage = containers.node_usage().map_err(runtime_error("measure this node with"))?;
         let capacity =
             Resources { cpu: CpuMilli(usage.capacity_cpu_milli), memory: Bytes(usage.capacity_memory_bytes) };
-        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(StartError::Boot)?;
+        let boot = std::fs::read_to_string(crate::state_dir::shutdown::BOOT_ID_PATH).map_err(StartError::Boot)?;
         let volumes = Arc::new(VolumeStore::open(dir.path().join("volumes"), dir.version.clone()));
         let boot = boot.trim().to_owned();
         let mut stored =

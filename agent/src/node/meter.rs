@@ -1,6 +1,6 @@
 //! Measures the node's own usage: CPU between two readings, current memory, and pressure where the kernel reports it.
 
-use bellows_agent_core::{Bytes, CpuMilli, Millis, NodeUsage, Permille, Resources, units};
+use bellows_agent_core::{Bytes, CpuMilli, NodeUsage, Permille, Resources, units};
 use bellows_runtime::handle;
 
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl NodeMeter {
         let machine = usage.machine_busy_us.zip(last.machine_busy_us).filter(|_| !self.ignores_machine_load);
         let machine_cpu = machine.map(|times| Permille(thousandths(times).min(1_000) as u32));
         let used = Resources { cpu: CpuMilli(cpu), memory: Bytes(usage.memory_bytes) };
-        let load = NodeUsage { used, age: Millis(0), headroom: None, pressure: pressure(&usage), machine_cpu };
+        let load = NodeUsage { used, pressure: pressure(&usage), machine_cpu, ..NodeUsage::default() };
         self.load = Some((now, load));
         load
     }
@@ -64,6 +64,6 @@ mod tests {
         assert_eq!(load.pressure, Some(Permille(90)));
         assert_eq!(load.machine_cpu, Some(Permille(175)));
         assert_eq!(NodeMeter::new(true).read(units::Timestamp(1_000), usage(50_000)).machine_cpu, None);
-        assert_eq!(meter.last_reading(units::Timestamp(2_700)), NodeUsage { age: Millis(700), ..load });
+        assert_eq!(meter.last_reading(units::Timestamp(2_700)), NodeUsage { age: units::Millis(700), ..load });
     }
 }

@@ -6,6 +6,7 @@
 //!   identity/    machine id, key, certificates
 //!   journal      orders and what became of them
 //!   contact      when a leader was last in contact: boot id, and milliseconds since that boot
+//!   shutdown-*   the notice of `bellows shutdown-notice`, and how far its drain is
 //!   controllers  addresses that the cluster has reported
 //!   subnet       the replicas' addresses at the last start
 //!   routes       the leader's latest list of apps
@@ -18,6 +19,7 @@
 //! ```
 
 pub(crate) mod journal;
+pub(crate) mod shutdown;
 pub(crate) mod spec_store;
 mod version;
 

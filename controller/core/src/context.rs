@@ -6,6 +6,7 @@ use crate::effect::{Effect, Event, EventKind, Order, OrderAction};
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId};
 use crate::limits::Limits;
 use crate::model::command::{Change, Command};
+use crate::model::shutdown::NodeShutdown;
 use crate::model::{App, Model};
 use crate::rules::Rules;
 use crate::state::cluster::{ClusterState, Timer};
@@ -233,6 +234,11 @@ impl<'a> ClusterView<'a> {
         let status = self.state.apps.get(&app).filter(|status| self.now < until && status.requests.held == 0)?;
         let scaling = status.scaling.as_ref()?;
         ((!scaling.metrics.is_empty() || scaling.bounds.policy.is_some()) && self.may_miss_replicas()).then_some(until)
+    }
+
+    /// Returns the announced shutdown of a node's server. Every heartbeat asks, so the few draining nodes are checked first.
+    pub fn shutdown_of(&self, node: NodeId) -> Option<NodeShutdown> {
+        self.state.draining.contains(&node).then(|| self.model.nodes.get(&node)?.shutdown)?
     }
 
     pub fn is_disk_full(&self, node: NodeId) -> bool {

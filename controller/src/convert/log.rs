@@ -75,6 +75,9 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::SetNodeState { node, state } => {
             Wire::SetNodeState(wire::SetNodeState { node: node.0, state: Some(node_state_to_log(*state)) })
         }
+        Change::SetShutdown { node, at } => {
+            Wire::SetShutdown(wire::SetShutdown { node: node.0, at_unix_ms: at.map(|at| at.0) })
+        }
         Change::RemoveNode { node } => Wire::RemoveNode(wire::RemoveNode { node: node.0 }),
         Change::RegisterImage { name, digest, size, source } => register_image_to_log(name, digest, *size, source),
         Change::RemoveImage { name } => Wire::RemoveImage(wire::RemoveImage { name: name.clone() }),
@@ -181,6 +184,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::SetNodeState(set) => {
             Change::SetNodeState { node: NodeId(set.node), state: node_state_from_log(set.state)? }
         }
+        Wire::SetShutdown(set) => Change::SetShutdown { node: NodeId(set.node), at: set.at_unix_ms.map(Timestamp) },
         Wire::RemoveNode(remove) => Change::RemoveNode { node: NodeId(remove.node) },
         Wire::RegisterImage(image) => Change::RegisterImage {
             name: image.name,

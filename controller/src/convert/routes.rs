@@ -58,7 +58,7 @@ fn fallback_to_wire(fallback: &PublishedFallback) -> proto::FallbackRoute {
 
 pub(crate) fn notice_to_wire(notice: NodeNotice) -> proto::NodeNotice {
     let peers = notice.peers.into_iter().map(|peer| proto::LinkPeer { node: peer.node.0, address: peer.address });
-    proto::NodeNotice { draining: notice.draining, peers: peers.collect() }
+    proto::NodeNotice { draining: notice.draining, peers: peers.collect(), shutdown: notice.shutdown.map(Into::into) }
 }
 
 pub(crate) fn routes_to_wire(session: SessionId, fence: Fence, updates: &[RouteUpdate]) -> proto::Routes {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::pools::{pool_servers_to_log, pools_from_log};
 use super::scaling::{override_from_log, override_to_log, pushed_from_log, pushed_to_log};
 use bellows_core::model::command::Change;
+use bellows_core::model::shutdown::NodeShutdown;
 use bellows_core::model::volumes::VolumeFile;
 use bellows_core::model::{
     App, CountRecord, IdempotentReply, ImageRecord, MAX_ADDRESS, Model, Node, RemovedNode, Revision,
@@ -48,6 +49,7 @@ fn format(model: &Model) -> u32 {
         || model.access.awaits_revocations
         || model.last_backup.is_some()
         || !model.successors.is_empty()
+        || model.nodes.values().any(|node| node.shutdown.is_some())
         || specs().any(|spec| spec.field_of_rollouts_level().is_some())
         || model.access.quotas.values().any(|limits| limits.counts_use || limits.disk.is_some())
     {
@@ -293,6 +295,11 @@ fn node_to_log(node: &Node) -> wire::Node {
         state: Some(node_state_to_log(node.state)),
         joined_unix_ms: node.joined.0,
         ports: ports_to_wire(&node.ports),
+        shutdown: node.shutdown.map(|shutdown| wire::NodeShutdown {
+            at_unix_ms: shutdown.at.0,
+            noticed_unix_ms: shutdown.noticed.0,
+            declared: Some(node_state_to_log(shutdown.declared)),
+        }),
     }
 }
 
@@ -305,6 +312,15 @@ fn node_from_log(node: wire::Node) -> Result<Node> {
         state: node_state_from_log(node.state)?,
         joined: Timestamp(node.joined_unix_ms),
         ports: ports_from_wire(node.ports)?,
+        shutdown: node.shutdown.map(shutdown_from_log).transpose()?,
+    })
+}
+
+fn shutdown_from_log(shutdown: wire::NodeShutdown) -> Result<NodeShutdown> {
+    Ok(NodeShutdown {
+        at: Timestamp(shutdown.at_unix_ms),
+        noticed: Timestamp(shutdown.noticed_unix_ms),
+        declared: node_state_from_log(shutdown.declared)?,
     })
 }
 

@@ -54,6 +54,18 @@ pub struct NodeUsage {
     pub machine_cpu: Option<Permille>,
     /// The scarcest limit of the kernel, and how many more replicas it allows.
     pub headroom: Option<(KernelResource, u32)>,
+    /// Time until the server shuts down; zero once that is overdue. Present from a shutdown notice to the next boot.
+    #[serde(default)]
+    pub shutdown_in: Option<Millis>,
+}
+
+/// How far the drain of a node is whose server shuts down. The leader sends it to the node's agent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShutdownProgress {
+    /// Replicas that the drain has yet to stop. Those with volumes stay, and do not count.
+    pub replicas: u32,
+    /// Those of them for which no other node has capacity, and no pool has a server.
+    pub without_capacity: u32,
 }
 
 /// A limit of the kernel that bounds the replicas of a node.

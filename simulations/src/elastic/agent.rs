@@ -39,6 +39,8 @@ pub(super) struct ElasticProcess {
 pub(super) struct SimulatedNode {
     pub name: String,
     pub facts: NodeFacts,
+    /// The time of the shutdown that its heartbeats announce.
+    pub shuts_down_at: Option<Timestamp>,
     /// Heartbeats in a row that have said so.
     pub full_disk_reports: u32,
     pub processes: BTreeMap<ReplicaId, ElasticProcess>,
@@ -65,6 +67,7 @@ impl SimulatedNode {
         Self {
             name: name.to_owned(),
             facts,
+            shuts_down_at: None,
             full_disk_reports: 0,
             processes: BTreeMap::new(),
             interrupted: BTreeSet::new(),
@@ -239,7 +242,8 @@ impl SimulatedNode {
             replicas: if self.facts.is_disk_full { 0 } else { u32::MAX },
             limited_by: "its disk is full".to_owned(),
         };
-        let heartbeat = agent::Input::Heartbeat { load: NodeUsage { used, ..NodeUsage::default() } };
+        let shutdown_in = self.shuts_down_at.map(|at| at - now);
+        let heartbeat = agent::Input::Heartbeat { load: NodeUsage { used, shutdown_in, ..NodeUsage::default() } };
         self.step(
             now,
             [agent::Input::Tick, agent::Input::Sampled { samples }, agent::Input::Headroom(headroom), heartbeat],

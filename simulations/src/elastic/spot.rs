@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bellows_core::ids::NodeId;
 use bellows_core::input::Request;
-use bellows_core::model::command::NodeState;
 use bellows_types::pool::{HourlyPrice, PoolHeadroom, PoolSpec};
 use bellows_types::{Millis, Resources, Timestamp};
 
@@ -111,8 +110,9 @@ fn reclaim(cluster: &mut ElasticCluster, notices: &mut BTreeMap<String, Timestam
     let chosen: Vec<String> = keys.filter(|_| random.below(SECONDS_PER_RECLAIM) == 0).cloned().collect();
     for key in &chosen {
         notices.insert(key.clone(), now + NOTICE);
-        let state = NodeState::Draining { deadline: now + Millis(100_000) };
-        cluster.request(Request::SetNodeState { node: key.clone(), state });
+        for agent in cluster.agents.values_mut().filter(|agent| agent.name == *key) {
+            agent.shuts_down_at = Some(now + NOTICE);
+        }
     }
     chosen.len() as u64
 }

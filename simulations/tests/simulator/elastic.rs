@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bellows_sim::elastic::{
     even_out, grow_and_shrink, release_on_full_cluster, replace_after_peak, replay_with_pool, replay_with_spot_servers,
-    resize_apps_with_volumes, return_to_spot_servers, run_with_faults, run_with_growing_memory,
+    resize_apps_with_volumes, return_to_spot_servers, run_with_faults, run_with_growing_memory, run_with_shutdowns,
     wake_beside_small_servers,
 };
 use bellows_types::pool::PoolHeadroom;
@@ -37,6 +37,14 @@ fn pools_keep_their_promises_under_faults() {
     ] {
         assert!(reasons.contains(reason), "no {reason} in {reasons:?}");
     }
+}
+
+#[test]
+fn servers_with_a_shutdown_notice_are_empty_in_time() {
+    let run = |seed| run_with_shutdowns(seed).unwrap_or_else(|problem| panic!("seed {seed}: {problem}"));
+    let counts: Vec<_> = (0..20).map(run).collect();
+    assert!(counts.iter().all(|one| one.replicas > 8 && one.leaders > 4), "{counts:?}");
+    assert!(counts.iter().any(|one| one.reclaimed > 2 && one.reboots > 2), "{counts:?}");
 }
 
 #[test]

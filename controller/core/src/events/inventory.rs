@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use crate::context::{EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind};
 use crate::events::{
-    assignments, changes, liveness, memory, node_ports, replica_report, sessions, terminated, traffic, volumes,
+    assignments, changes, liveness, memory, node_ports, replica_report, sessions, shutdown, terminated, traffic,
+    volumes,
 };
 use crate::ids::{AppId, NodeId, OrderSequence, ReplicaId, SessionId};
 use crate::input::{
@@ -116,6 +117,7 @@ pub fn report(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, rep
     }
     if heartbeat {
         note_disk(ctx, node);
+        shutdown::reported(ctx, node);
         traffic::end_unreported_subscriptions(ctx, node);
         allowances::load_reported(ctx, node);
     }

@@ -10,6 +10,7 @@ mod outcomes;
 pub mod replica_report;
 pub mod revocations;
 pub mod sessions;
+mod shutdown;
 mod standby;
 pub mod terminated;
 pub mod traffic;

@@ -104,6 +104,11 @@ pub enum Change {
         node: NodeId,
         state: NodeState,
     },
+    /// The node's agent has reported when its server shuts down, or no longer reports that. Needs feature level `ROLLOUTS`.
+    SetShutdown {
+        node: NodeId,
+        at: Option<Timestamp>,
+    },
     RemoveNode {
         node: NodeId,
     },

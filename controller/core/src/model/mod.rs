@@ -26,6 +26,7 @@ pub mod route_index;
 pub mod routes;
 pub mod runs;
 pub mod secrets;
+pub mod shutdown;
 pub mod volumes;
 
 use std::borrow::Cow;
@@ -221,11 +222,14 @@ pub struct Node {
     pub machine: String,
     /// As given at the join.
     pub labels: BTreeMap<String, String>,
+    /// Always `Draining` during a shutdown. See [`Node::declared_state`].
     pub state: NodeState,
     pub joined: Timestamp,
     /// As its agent has last reported them. Empty in a cluster that has never had an account or a quota.
     #[serde(default)]
     pub ports: NodePorts,
+    #[serde(default)]
+    pub shutdown: Option<shutdown::NodeShutdown>,
 }
 
 /// Its id is never given out again; its name may be.

@@ -10,7 +10,7 @@ use crate::model::operations::OperationPhase;
 
 pub(super) fn next(view: &ClusterView<'_>, id: OperationId, node: NodeId) -> Next {
     let name = view.node_name(node);
-    if !view.model.nodes.get(&node).is_some_and(|known| matches!(known.state, NodeState::Draining { .. })) {
+    if !view.model.nodes.get(&node).is_some_and(|known| matches!(known.declared_state(), NodeState::Draining { .. })) {
         return Next::Enter(OperationPhase::Cancelled);
     }
     let left = view.model.volumes_on(node).count();

@@ -2,7 +2,8 @@
 
 use bellows_types::reason::Reason;
 
-use super::retire::{drain_deadline, may_retire, retire};
+use super::retire::{may_retire, retire};
+use super::shutdown::stop_deadline;
 use super::workers;
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
@@ -20,7 +21,7 @@ pub fn enforce_deadlines(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     }
     let replicas = view.replicas_of(app).filter(|(_, replica)| replica.ownership != OwnershipStatus::Orphan);
-    let drained: Vec<_> = replicas.filter_map(|(slot, one)| Some((slot, drain_deadline(&view, one.node)?))).collect();
+    let drained: Vec<_> = replicas.filter_map(|(slot, one)| Some((slot, stop_deadline(&view, one)?))).collect();
     for (slot, deadline) in drained {
         if ctx.now >= deadline {
             stop_now(ctx, slot);
@@ -35,7 +36,11 @@ pub fn enforce_deadlines(ctx: &mut LeaderContext<'_>, app: AppId) {
 fn stop_now(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let (view, replica, now) = (ctx.view(), ctx.state.replicas.at(slot), ctx.now);
     if may_retire(replica) || may_be_finishing_job(&view, replica) {
-        let text = format!("the drain deadline of node {} has passed", view.node_name(replica.node));
+        let node = view.node_name(replica.node);
+        let text = match view.shutdown_of(replica.node) {
+            Some(shutdown) => format!("the server of node {node} shuts down in {}", shutdown.at - now),
+            None => format!("the drain deadline of node {node} has passed"),
+        };
         retire(ctx, slot, RetirementCause::Drained, Reason::new("drain_deadline", text), Some(now));
     } else if replica.retirement.as_ref().is_some_and(|retirement| retirement.deadline > now) {
         ctx.state.change(slot, |replica| replica.retirement.iter_mut().for_each(|one| one.deadline = now));

@@ -24,6 +24,7 @@ pub mod rollback;
 pub mod rollout;
 pub mod runs;
 mod service;
+pub mod shutdown;
 pub mod standby;
 pub mod start;
 pub mod surplus;

@@ -21,6 +21,8 @@ pub struct PlanInput {
     pub budget: Option<DisruptionBudget>,
     /// Replicas that are ending do not count for the budget. See `workers::is_drain_urgent`.
     pub is_drain_urgent: bool,
+    /// Outdated replicas whose servers shut down. Their replacements start in addition to the surge or the budget.
+    pub shutting_down: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,7 +56,7 @@ impl ReplicaPlan {
         let missing = wanted.saturating_sub(current);
 
         let rollout = observed.outdated > 0;
-        let limit = if rollout { wanted + surge(input) } else { wanted };
+        let limit = if rollout { wanted + surge(input) + input.shutting_down } else { wanted };
         let room = limit.saturating_sub(current + observed.outdated);
 
         let unpark = missing.min(unparkable).min(room);

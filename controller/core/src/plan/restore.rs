@@ -16,10 +16,14 @@ const REPEAT_AFTER: Millis = Millis(1_000);
 /// Ends the drains of the restored state first. They may have been cancelled since, and their deadlines would stop replicas at once.
 pub fn skip_ids(ctx: &mut LeaderContext<'_>) {
     let model = ctx.model;
-    let ends = model.draining_nodes().map(|node| {
-        let state = if model.is_drained_by_pool(node) { NodeState::Active } else { NodeState::Cordoned };
-        Change::SetNodeState { node, state }
-    });
+    // An agent whose server still shuts down repeats its notice.
+    let shutting_down = model.nodes.values().filter(|node| node.shutdown.is_some());
+    let shutdowns = shutting_down.map(|node| Change::SetShutdown { node: node.id, at: None });
+    let drained = model.nodes.values().filter(|node| matches!(node.declared_state(), NodeState::Draining { .. }));
+    let ends = shutdowns.chain(drained.map(|node| {
+        let state = if model.is_drained_by_pool(node.id) { NodeState::Active } else { NodeState::Cordoned };
+        Change::SetNodeState { node: node.id, state }
+    }));
     // The leader takes no request before the skip, so users and tokens are never accepted in between.
     let suspends = !model.access.accounts.is_empty() && ctx.view().feature_level() >= feature_level::ROLLOUTS;
     let wait = suspends.then(|| Change::Access(Box::new(AccessChange::Revocations(RevocationStep::Await))));

@@ -148,6 +148,7 @@ pub fn drain_progress(view: &ClusterView<'_>, node: NodeId, status: &NodeStatus)
         (all, _) if all == staying => {
             return Some("drained: only replicas with volumes are left; `bellows volume move` moves them".to_owned());
         }
+        (_, true) if view.shutdown_of(node).is_some() => "the rest is stopped in time for the shutdown".to_owned(),
         (_, true) => format!("the rest is stopped in {}", deadline - view.now),
         (_, false) => "the deadline has passed".to_owned(),
     };

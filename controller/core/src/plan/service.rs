@@ -6,7 +6,7 @@ use super::replica_plan::{PlanInput, ReplicaPlan};
 use super::{
     allowances, canary, conditions, deferral, docker, drains, eviction, failures, rebalance, retire, rollback, rollout,
 };
-use super::{standby, start, surplus, trial, workers};
+use super::{shutdown, standby, start, surplus, trial, workers};
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::App;
 use crate::placement::succession;
@@ -260,6 +260,7 @@ fn plan_input(ctx: &mut LeaderContext<'_>, declared: &App, features: Features) -
     let unparkable = if features.is_changing { retire::unparkable(&view, app) } else { 0 };
     let budget = declared.current.spec.disruption_budget;
     let is_drain_urgent = budget.is_some() && workers::is_drain_urgent(&view, app);
+    let shutting_down = shutdown::replicas_to_replace(&view, app);
     // An app with volumes runs only on their node.
     let has_unknown_nodes = view.may_miss_replicas()
         && view.model.volume_node(&declared.serving().spec).is_none_or(|home| view.is_unheard(home));
@@ -283,6 +284,7 @@ fn plan_input(ctx: &mut LeaderContext<'_>, declared: &App, features: Features) -
         surge: ctx.limits.surge,
         budget,
         is_drain_urgent,
+        shutting_down,
     }
 }
 

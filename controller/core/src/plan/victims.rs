@@ -27,6 +27,8 @@ pub struct RetirementRank {
 struct VictimRank {
     /// Replicas that take no requests go first, and those with the busy mark last, wherever they run.
     cost_outside_spread: RetirementCost,
+    /// Replicas whose server shuts down have the least time.
+    server_stays: bool,
     holds_mark: bool,
     /// Replicas in its zone that would stay, in units of `max_skew`.
     in_zone: Reverse<u32>,
@@ -95,7 +97,8 @@ fn first_victims(
         let in_zone = spread.map_or(0, |spread| {
             count_one(per_zone.entry(spread_domain(view, spread, node)).or_default()) / spread.max_skew.max(1)
         });
-        (VictimRank::new(own, in_zone, count_one(per_node.entry(node).or_default()), is_sticky), slot)
+        let rank = VictimRank::new(own, in_zone, count_one(per_node.entry(node).or_default()), is_sticky);
+        (VictimRank { server_stays: view.shutdown_of(node).is_none(), ..rank }, slot)
     };
     let mut ranked: Vec<(VictimRank, ReplicaSlot)> = candidates.into_iter().map(rank).collect();
     ranked.sort_unstable();
@@ -113,6 +116,7 @@ impl VictimRank {
             !matches!(own.cost, RetirementCost::NeverReady | RetirementCost::Parked | RetirementCost::Unready);
         Self {
             cost_outside_spread: if takes_requests { RetirementCost::Busy(0) } else { own.cost },
+            server_stays: true,
             holds_mark: own.cost == RetirementCost::Marked,
             in_zone: Reverse(in_zone),
             is_busy: matches!(own.cost, RetirementCost::Busy(_)),

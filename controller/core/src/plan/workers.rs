@@ -6,6 +6,7 @@ use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
 use super::retire::drain_deadline;
+use super::shutdown::stop_deadline;
 use crate::capacity::ranks::AppRanks;
 use crate::context::ClusterView;
 use crate::effect::OrderAction;
@@ -83,7 +84,7 @@ pub fn is_drain_urgent(view: &ClusterView<'_>, app: AppId) -> bool {
 /// Returns when a drain stops a worker of a queue although its replacement is not ready. Later it might take a job that it cannot
 /// finish, while jobs that wait in the queue are safe.
 pub fn last_stop_in_drain(view: &ClusterView<'_>, replica: &Replica) -> Option<Timestamp> {
-    let deadline = drain_deadline(view, replica.node)?;
+    let deadline = stop_deadline(view, replica)?;
     let has_no_ports = view.spec_of(&replica.origin()).is_some_and(|spec| spec.ports.is_empty());
     (has_no_ports && has_metrics(view, replica))
         .then(|| Timestamp(deadline.0.saturating_sub(view.stop_times(replica.app).1.0)))
@@ -146,7 +147,7 @@ pub fn is_by_autoscaler(view: &ClusterView<'_>, replica: &Replica, retirement: &
         && matches!(declared.current.spec.scale, Scale::Auto(_))
         && is_serving(view, replica)
         && !view.is_paused(declared)
-        && drain_deadline(view, replica.node).is_none_or(|deadline| view.now < deadline)
+        && stop_deadline(view, replica).is_none_or(|deadline| view.now < deadline)
 }
 
 /// Returns whether a busy worker keeps running until it is idle. Otherwise it gets its stop signal, and time to finish its job.

@@ -114,6 +114,8 @@ fn observe<'a>(view: &ClusterView<'a>, pool: &PoolStatus, key: &'a str, record: 
         (_, None) if !is_called && creation_failure(view, pool, key, record).is_some() => PoolServerState::Failed,
         (_, None) => PoolServerState::Starting,
         (_, Some(NodeState::Cordoned)) => PoolServerState::Cordoned,
+        // A shutdown drains it, and must not undo the operator's wish to keep it.
+        _ if node.is_some_and(|node| node.declared_state() == NodeState::Cordoned) => PoolServerState::Cordoned,
         _ if status.is_none_or(|status| status.liveness == Liveness::Lost) => PoolServerState::Lost,
         (_, Some(NodeState::Draining { .. })) => PoolServerState::Draining,
         _ if status.is_some_and(|status| !status.ever_heard) => PoolServerState::Starting,

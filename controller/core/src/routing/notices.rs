@@ -1,4 +1,4 @@
-//! Tells each node whether it is being drained, and which other nodes it checks its links to.
+//! Tells each node whether it is being drained, how far its shutdown is, and which other nodes it checks its links to.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -7,6 +7,7 @@ use crate::context::LeaderContext;
 use crate::effect::Effect;
 use crate::events::node_ports;
 use crate::ids::NodeId;
+use crate::plan::shutdown;
 use crate::state::node::Liveness;
 use crate::state::routes::{LinkPeer, NodeNotice};
 use bellows_types::capability::NODE_NOTICES;
@@ -60,7 +61,8 @@ fn update_ring(ctx: &mut LeaderContext<'_>, node: NodeId) {
 
 fn send_notice(ctx: &mut LeaderContext<'_>, node: NodeId) {
     let draining = ctx.state.draining.contains(&node);
-    let notice = NodeNotice { draining, peers: peers_of(node, &ctx.state.route_changes.link_ring) };
+    let peers = peers_of(node, &ctx.state.route_changes.link_ring);
+    let notice = NodeNotice { draining, peers, shutdown: shutdown::progress(&ctx.view(), node) };
     let status = ctx.state.node_mut(node).filter(|status| status.facts.has(NODE_NOTICES));
     let Some(session) = status.and_then(|status| status.session.as_mut()).filter(|session| session.live) else {
         return;

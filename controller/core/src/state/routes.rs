@@ -158,6 +158,8 @@ pub struct NodeNotice {
     pub draining: bool,
     /// It checks that it reaches these.
     pub peers: Vec<LinkPeer>,
+    /// Present while its server shuts down.
+    pub shutdown: Option<bellows_types::report::ShutdownProgress>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]

@@ -3,6 +3,7 @@
 use super::View;
 use super::explain::Answer;
 use crate::ids::NodeId;
+use crate::model::apply::state_name;
 use crate::plan::rollout::drain_progress;
 use crate::state::node::{Liveness, NodeStatus};
 use bellows_types::reason::count;
@@ -46,6 +47,7 @@ impl View<'_> {
         facts.extend(overload_fact(status));
         facts.extend(self.cluster().map(|view| super::explain_capacity::node_facts(&view, id)).unwrap_or_default());
         facts.extend(self.pool_fact(id));
+        facts.extend(self.shutdown_fact(id));
         facts.extend(self.cluster().and_then(|cluster| drain_progress(&cluster, id, status)));
         let (losses, until) = status.recent_losses;
         if now < until {
@@ -56,6 +58,18 @@ impl View<'_> {
             facts.push("a second agent with its identity has connected; the first one is being probed".to_owned());
         }
         facts
+    }
+
+    fn shutdown_fact(&self, id: NodeId) -> Option<String> {
+        let shutdown = self.model().nodes.get(&id)?.shutdown?;
+        let when = match shutdown.at > self.now() {
+            true => format!("shuts down in {}", shutdown.at - self.now()),
+            false => format!("was to shut down {} ago", self.now() - shutdown.at),
+        };
+        Some(format!(
+            "its server {when}, so it drains. It is {} after the next boot, or after `bellows shutdown-notice --cancel` on that server",
+            state_name(shutdown.declared)
+        ))
     }
 
     pub fn explain_removed_node(&self, id: NodeId) -> Option<Answer> {

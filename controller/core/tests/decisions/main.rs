@@ -51,6 +51,7 @@ mod room;
 mod scenarios;
 mod schedules;
 mod shared_routes;
+mod shutdowns;
 mod stalls;
 mod standby;
 mod status;

@@ -115,6 +115,8 @@ fn change() -> impl Strategy<Value = Change> {
         (word(), any::<u64>()).prop_map(|(hash, at)| Change::CreateToken { hash, expires: Timestamp(at) }),
         (vec(any::<u32>().prop_map(NodeId), 0..3), node_ports())
             .prop_map(|(nodes, ports)| Change::RecordPorts { nodes, ports }),
+        any::<(u32, Option<u64>)>()
+            .prop_map(|(node, at)| Change::SetShutdown { node: NodeId(node), at: at.map(Timestamp) }),
         Just(Change::Resume),
         vec(word(), 0..3).prop_map(|keys| Change::RecordBackup { volumes: keys.into_iter().collect() }),
         btree_map(any::<u32>().prop_map(NodeId), any::<u32>().prop_map(NodeId), 0..3).prop_map(Change::SetSuccessors),
@@ -237,8 +239,12 @@ fn node_ports() -> impl Strategy<Value = NodePorts> {
 }
 
 fn node() -> impl Strategy<Value = Node> {
-    (any::<(u32, u64)>(), word(), word(), labels(), node_state(), node_ports()).prop_map(
-        |((id, joined), name, machine, labels, state, ports)| Node {
+    let shutdown = (any::<(u64, u64)>(), node_state()).prop_map(|((at, noticed), declared)| {
+        bellows_core::model::shutdown::NodeShutdown { at: Timestamp(at), noticed: Timestamp(noticed), declared }
+    });
+    (any::<(u32, u64)>(), word(), word(), labels(), node_state(), node_ports(), of(shutdown)).prop_map(
+        |((id, joined), name, machine, labels, state, ports, shutdown)| Node {
+            shutdown,
             id: NodeId(id),
             name,
             machine,

@@ -3,7 +3,7 @@ use proto::ended::Exit;
 
 use super::{
     Activity, AgentReport, ExitStatus, InventoryDigest, InventorySummary, Lifecycle, NodeUsage, ReplicaReadings,
-    ReplicaReport, Termination,
+    ReplicaReport, ShutdownProgress, Termination,
 };
 use crate::ids::{AppId, LastOrder, OrderSequence, RevisionNumber, SessionId, SpecDigest};
 use crate::time::Timestamp;
@@ -100,6 +100,7 @@ impl From<NodeUsage> for node::NodeUse {
                 .map(|(limit, replicas)| proto::Headroom { limited_by: limit.name().to_owned(), replicas }),
             pressure_permille: usage.pressure.map(|pressure| pressure.0),
             machine_cpu_permille: usage.machine_cpu.map(|share| share.0),
+            shutdown_in_ms: usage.shutdown_in.map(|time| time.0),
         }
     }
 }
@@ -114,7 +115,20 @@ impl From<node::NodeUse> for NodeUsage {
             age: Millis(usage.age_ms),
             pressure: usage.pressure_permille.map(Permille),
             machine_cpu: usage.machine_cpu_permille.map(Permille),
+            shutdown_in: usage.shutdown_in_ms.map(Millis),
         }
+    }
+}
+
+impl From<ShutdownProgress> for node::ShutdownProgress {
+    fn from(ShutdownProgress { replicas, without_capacity }: ShutdownProgress) -> Self {
+        Self { replicas, without_capacity }
+    }
+}
+
+impl From<node::ShutdownProgress> for ShutdownProgress {
+    fn from(node::ShutdownProgress { replicas, without_capacity }: node::ShutdownProgress) -> Self {
+        Self { replicas, without_capacity }
     }
 }
 

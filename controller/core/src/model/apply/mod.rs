@@ -127,6 +127,7 @@ impl Application<'_> {
             Change::RemoveApp { tenant, name, expected } => return self.remove_app(tenant, name, *expected),
             Change::JoinNode { name, machine, labels } => return self.join(name, machine, labels.clone()),
             Change::SetNodeState { node, state } => return self.set_node_state(*node, *state),
+            Change::SetShutdown { node, at } => return Ok(self.set_shutdown(*node, *at)),
             Change::RemoveNode { node } => return self.remove_node(*node),
             Change::RemoveImage { name } => return self.remove_image(name),
             Change::FoundCluster { cluster, incarnation, rebalances } => self.found(cluster, *incarnation, *rebalances),

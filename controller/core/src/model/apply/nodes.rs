@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bellows_types::Timestamp;
 use bellows_types::ports::NodePorts;
 
 use super::{Application, forget_oldest, state_name};
@@ -10,6 +11,7 @@ use crate::ids::NodeId;
 use crate::limits::MAX_REMOVED_NODES;
 use crate::model::command::{NodeState, Outcome, Refusal};
 use crate::model::pools::ServerPhase;
+use crate::model::shutdown::NodeShutdown;
 use crate::model::{Node, RemovedNode};
 
 impl Application<'_> {
@@ -47,7 +49,8 @@ impl Application<'_> {
         let (name, machine) = (name.to_owned(), machine.to_owned());
         let text = format!("node {name} joined");
         let ports = NodePorts::default();
-        let node = Node { id, name, machine, labels, state: NodeState::Active, joined: self.command.at, ports };
+        let joined = self.command.at;
+        let node = Node { id, name, machine, labels, state: NodeState::Active, joined, ports, shutdown: None };
         self.model.node_names.insert(node.name.clone(), id);
         self.model.nodes.insert(id, node);
         self.audit(EventKind::NodeChanged, None, Some(id), "joined", text);
@@ -58,15 +61,48 @@ impl Application<'_> {
         let Some(node) = self.model.nodes.get_mut(&id) else {
             return Err(unknown_node(id));
         };
-        let changed = node.state != state;
-        node.state = state;
-        let (text, name) = (format!("node {} is now {}", node.name, state_name(state)), node.name.clone());
+        let changed = node.declared_state() != state;
+        node.declare_state(state);
+        let name = node.name.clone();
+        let text = match node.shutdown {
+            Some(_) => format!("node {name} will be {} after the shutdown of its server", state_name(state)),
+            None => format!("node {name} is now {}", state_name(state)),
+        };
         // The pool must not end a drain that an operator has asked for.
         self.set_server_phase(&name, ServerPhase::Active);
         if changed {
             self.audit(EventKind::NodeChanged, None, Some(id), state_name(state), text);
         }
         Ok(Outcome::Node { node: id })
+    }
+
+    /// A repetition changes nothing, and a further notice can only bring the shutdown forward.
+    pub(super) fn set_shutdown(&mut self, id: NodeId, at: Option<Timestamp>) -> Outcome {
+        let (now, is_drained_by_pool) = (self.command.at, self.model.is_drained_by_pool(id));
+        let Some(node) = self.model.nodes.get_mut(&id) else { return Outcome::Done };
+        let (name, before) = (node.name.clone(), node.shutdown);
+        let declared = if is_drained_by_pool { NodeState::Active } else { node.declared_state() };
+        let (code, text) = match at {
+            Some(at) if before.is_none_or(|before| at < before.at) => {
+                let noticed = before.map_or(now, |before| before.noticed);
+                node.shutdown = Some(NodeShutdown { at, noticed, declared });
+                (
+                    "shutdown_notice",
+                    format!("node {name} is now draining, because its server shuts down in {}", at - now),
+                )
+            }
+            None if before.is_some() => {
+                node.shutdown = None;
+                let state = state_name(declared);
+                ("shutdown_ended", format!("node {name} is now {state}, because its shutdown is over or cancelled"))
+            }
+            _ => return Outcome::Done,
+        };
+        node.declare_state(declared);
+        // The pool must not end this drain, even if it has begun it.
+        self.set_server_phase(&name, ServerPhase::Active);
+        self.audit(EventKind::NodeChanged, None, Some(id), code, text);
+        Outcome::Node { node: id }
     }
 
     pub(super) fn record_ports(&mut self, nodes: &[NodeId], ports: &NodePorts) {

@@ -40,6 +40,8 @@ pub struct FakeAgent {
     pub live: bool,
     /// Neither receives nor sends anything.
     pub silent: bool,
+    /// The time of the shutdown that its heartbeats announce.
+    pub shuts_down_at: Option<Timestamp>,
     /// Rejects starts for this reason.
     pub rejects: Option<RejectionCause>,
     /// Number of stops to reject as busy.
@@ -223,6 +225,7 @@ impl FakeAgent {
     pub fn reboot(&mut self, now: Timestamp) {
         self.facts.boot.push('+');
         self.instance += 1;
+        self.shuts_down_at = None;
         for replica in self.replicas.values_mut().filter(|replica| replica.is_running()) {
             replica.report.lifecycle = Lifecycle::Running;
             replica.terminate(ExitStatus::Unknown, Reason::new("host_rebooted", "the server was restarted"), now);
@@ -362,6 +365,7 @@ impl FakeAgent {
             used,
             pressure: Some(Permille(0)),
             machine_cpu: self.machine_cpu,
+            shutdown_in: self.shuts_down_at.map(|at| at - now),
             headroom: self.facts.is_disk_full.then_some((KernelResource::DiskSpace, 0)),
             ..NodeUsage::default()
         });
