@@ -36,7 +36,7 @@ const GROUPS: &[help::CommandGroup] = &[
     ("Work with a replica", &["exec", "cp", "port-forward", "freeze", "thaw", "kill"]),
     ("Manage images and data", &["image", "registry", "secret", "volume", "operation"]),
     ("Set up a cluster", &["dev", "install", "uninstall", "controller", "agent", "token", "settings"]),
-    ("Maintain nodes", &["cordon", "drain", "uncordon", "node", "rebalance", "pool"]),
+    ("Maintain nodes", &["cordon", "drain", "uncordon", "shutdown-notice", "node", "rebalance", "pool"]),
     ("Maintain controllers and recover", &["member", "backup", "restore", "orphan"]),
     ("Control access", &["context", "whoami", "tenant", "user", "api-token", "quota", "audit"]),
     ("Test and measure", &["demo-burst", "local", "sim", "bench"]),

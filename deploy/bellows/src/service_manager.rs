@@ -4,13 +4,15 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::process::Command;
+use std::time::Duration;
 
 use crate::failure::Failure;
 
 /// Lets systemd start the agent again while replicas run that were started under the unit of an earlier release.
 pub fn leave_service_cgroup() -> Result<(), Failure> {
     // Moving many replicas takes longer than the unit allows for a stop.
-    notify("EXTEND_TIMEOUT_USEC=600000000");
+    extend_timeout(Duration::from_secs(600));
     crate::logging::start();
     let processes = bellows_runtime::Runtime::leave_service_cgroup().map_err(|error| Failure::from_error(&error))?;
     if processes > 0 {
@@ -22,6 +24,21 @@ pub fn leave_service_cgroup() -> Result<(), Failure> {
 /// Tells systemd that the service is ready, so that `systemctl start` returns. Does nothing if systemd does not wait for this process.
 pub fn notify_ready() {
     notify("READY=1");
+}
+
+/// Asks systemd for this much time from now on, beyond the unit's time limit for a start or a stop.
+pub fn extend_timeout(time: Duration) {
+    notify(&format!("EXTEND_TIMEOUT_USEC={}", time.as_micros()));
+}
+
+/// Returns whether the whole system powers off or reboots, and not only a service stops.
+pub fn is_system_stopping() -> Result<bool, Failure> {
+    // Its exit code is 1 in every state except `running`.
+    let output = Command::new("systemctl").arg("is-system-running").output().map_err(|error| {
+        Failure::failed(format!("cannot run `systemctl is-system-running`: {error}"))
+            .hint("without systemd, leave out --if-system-stops")
+    })?;
+    Ok(output.stdout.trim_ascii() == b"stopping")
 }
 
 fn notify(message: &str) {

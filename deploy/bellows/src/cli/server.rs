@@ -22,6 +22,7 @@ pub(super) enum ServerCommand {
     Agent(Box<verbs::agent::AgentArgs>),
     Install(verbs::install::InstallArgs),
     Uninstall(verbs::install::uninstall::UninstallArgs),
+    ShutdownNotice(verbs::shutdown_notice::ShutdownNoticeArgs),
     /// Simulate a cluster in virtual time
     #[command(subcommand)]
     Sim(SimCommand),
@@ -103,6 +104,7 @@ pub(super) fn dispatch(command: ServerCommand, root: fn() -> clap::Command, glob
         ServerCommand::Agent(arguments) => server(verbs::agent::run(*arguments, globals)),
         ServerCommand::Install(arguments) => verbs::install::run(arguments, root(), globals),
         ServerCommand::Uninstall(arguments) => verbs::install::uninstall::run(arguments, globals),
+        ServerCommand::ShutdownNotice(arguments) => client(verbs::shutdown_notice::run(arguments, globals)),
         ServerCommand::Sim(SimCommand::Chaos(arguments)) => verbs::sim_chaos::run(arguments, globals),
         ServerCommand::Sim(SimCommand::Replay(arguments)) => verbs::sim_replay::run(&arguments, globals),
         ServerCommand::Bench(arguments) => run_benchmark(arguments, globals),

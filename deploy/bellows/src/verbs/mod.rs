@@ -61,6 +61,8 @@ pub mod schema;
 pub mod secret;
 pub mod settings;
 #[cfg(feature = "server")]
+pub mod shutdown_notice;
+#[cfg(feature = "server")]
 pub mod sim_chaos;
 #[cfg(feature = "server")]
 pub mod sim_replay;

@@ -51,6 +51,7 @@ mod released;
 mod releases;
 mod replica_ports;
 mod scaling;
+mod shutdown_notice;
 mod signals;
 mod standby;
 mod tenant_lists;
