@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use crate::admin_credential::AdminCredential;
 use crate::api::Pacer;
+use crate::bootstrap::{DownloadSlots, NodeExecutables};
 use crate::calls::CallHub;
 use crate::certificates::CertificateHub;
 use crate::clock::Clock;
@@ -32,6 +33,8 @@ pub(crate) struct Services {
     pub(crate) calls: CallHub,
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) uploads: Uploads,
+    pub(crate) executables: Arc<NodeExecutables>,
+    pub(crate) downloads: DownloadSlots,
     pub(crate) certificates: CertificateHub,
     pub(crate) addresses: watch::Receiver<MemberAddresses>,
     pub(crate) pacer: Arc<Pacer>,

@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 
 use crate::admin_credential::AdminCredential;
 use crate::auth::{AuthorityError, Identity, RenewingCertificate};
+use crate::bootstrap::NodeExecutables;
 use crate::calls::CallHub;
 use crate::clock::Clock;
 use crate::config::{ControllerConfig, host_and_port};
@@ -108,6 +109,8 @@ impl ControllerParts {
             calls: CallHub::default(),
             telemetry,
             uploads: Default::default(),
+            executables: Arc::new(NodeExecutables::new(&config.state)),
+            downloads: Default::default(),
             certificates: Default::default(),
             addresses: published,
             range: config.range,

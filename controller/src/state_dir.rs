@@ -11,6 +11,8 @@
 //! cluster.key      seals the secrets in the log
 //! credential.json  the administrator's credential
 //! raft/            the Raft log and snapshots
+//! executables/     for new servers of other architectures; an admin puts them there
+//! providers/       files of the pools' providers
 //! origin           tells whether the directory is a copy
 //! ```
 
@@ -30,6 +32,7 @@ pub(crate) const CLUSTER_KEY: &str = "cluster.key";
 pub(crate) const CREDENTIAL: &str = "credential.json";
 pub(crate) const RAFT: &str = "raft";
 pub(crate) const HISTORY: &str = "history";
+pub(crate) const EXECUTABLES: &str = "executables";
 pub(crate) const UNFINISHED: &str = "unfinished";
 
 const MAX_PID_BYTES: u64 = 16;
@@ -76,7 +79,7 @@ fn only_known_files(path: &Path) -> Result<(), StartError> {
     let unreadable = |source| StartError::Unreadable { path: path.to_owned(), source };
     for entry in fs::read_dir(path).map_err(unreadable)? {
         let name = entry.map_err(unreadable)?.file_name();
-        if !["lock", "version.new", "lost+found"].iter().any(|known| name == *known) {
+        if !["lock", "version.new", "lost+found", EXECUTABLES].iter().any(|known| name == *known) {
             let problem = format!("it contains `{}` but no file `version`", name.display());
             return Err(StartError::NotAStateDir { path: path.to_owned(), problem });
         }

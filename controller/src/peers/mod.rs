@@ -154,6 +154,15 @@ impl Peers {
         self.group().members.values().map(|member| member.address.clone()).collect()
     }
 
+    /// Returns the `HOST:PORT` of each controller, for a new server. A single controller may have no stored address.
+    pub(crate) fn controller_addresses(&self) -> Vec<String> {
+        let mut all = self.addresses();
+        if all.is_empty() {
+            all.push(self.address_of(self.id));
+        }
+        all.iter().map(|address| address.trim_start_matches("https://").to_owned()).collect()
+    }
+
     /// Queues a message. Returns false if it was dropped; Raft repeats what matters.
     pub(crate) fn send(&self, message: RaftMessage) -> bool {
         match self.lock().connections.get(&message.to.0) {

@@ -14,6 +14,7 @@ use tonic::Status;
 
 use crate::api::{TokenUse, create_token};
 use crate::auth::ApiCall;
+use crate::bootstrap::startup_script;
 use crate::services::Services;
 
 /// The keys of 10,000 servers take half of it.
@@ -47,14 +48,13 @@ impl ProviderRunner {
         command.env("BELLOWS_POOL", &pool.name).env("BELLOWS_POOL_LABELS", labels.join(" "));
         command.env("BELLOWS_POOL_CPU_MILLI", pool.size.cpu.0.to_string());
         command.env("BELLOWS_POOL_MEMORY_BYTES", pool.size.memory.0.to_string());
-        command.env("BELLOWS_POOL_CONTROLLERS", self.controllers().join(" "));
+        command.env("BELLOWS_POOL_CONTROLLERS", self.0.peers.controller_addresses().join(" "));
+        command.env("BELLOWS_POOL_SPOT", pool.is_spot.to_string());
+        command.env("BELLOWS_STATE_FOLDER", self.0.executables.state_folder());
         // This controller's own token would admit a controller.
         command.env_remove("BELLOWS_TOKEN");
-        if matches!(call, ProviderCall::Create(_)) {
-            // This write also shows that this controller still leads.
-            let created =
-                create_token(&self.0, &ApiCall::internal("controller"), pool.join_timeout, TokenUse::Agents).await?;
-            command.env("BELLOWS_TOKEN", created.token);
+        if let ProviderCall::Create(key) = &call {
+            self.add_startup_script(&mut command, pool, key).await?;
         }
         // In a task of its own, so that the end of the leadership does not interrupt a half-made server.
         let run = tokio::spawn(output_of(command, Duration::from_millis(PROVIDER_TIMEOUT.0)));
@@ -65,12 +65,18 @@ impl ProviderRunner {
         Ok(result.unwrap_or_else(|cause| TaskResult::Failed(format!("`{program} {verb}` {cause}"))))
     }
 
-    fn controllers(&self) -> Vec<String> {
-        let (peers, mut all) = (&self.0.peers, self.0.peers.addresses());
-        if all.is_empty() {
-            all.push(peers.address_of(peers.id));
-        }
-        all.iter().map(|address| address.trim_start_matches("https://").to_owned()).collect()
+    /// Sets the variables that only `create` gets.
+    async fn add_startup_script(&self, command: &mut Command, pool: &PoolSpec, key: &str) -> Result<(), Status> {
+        // This write also shows that this controller still leads.
+        let by = ApiCall::internal("controller");
+        let token = create_token(&self.0, &by, pool.join_timeout, TokenUse::OneAgent).await?.token;
+        let mut flags = vec!["--name".to_owned(), key.to_owned()];
+        flags.extend(pool.labels.iter().map(|(key, value)| format!("--label={key}={value}")));
+        flags.extend(pool.agent_flags.iter().cloned());
+        let script = startup_script(&self.0, &token, &flags).await;
+        command.env("BELLOWS_TOKEN", token).env("BELLOWS_STARTUP_SCRIPT", script.text);
+        command.env("BELLOWS_ARCHITECTURES", script.architectures.join(" "));
+        Ok(())
     }
 }
 

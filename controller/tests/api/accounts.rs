@@ -80,7 +80,8 @@ async fn the_stream_of_a_token_ends_when_it_expires() {
 async fn a_join_token_can_be_revoked_or_admit_one_server() {
     let test = TestController::new().await;
     let create = async |single_use| {
-        let created = test.operator().await.create_token(wire::CreateTokenRequest { valid_ms: 0, single_use }).await;
+        let created =
+            test.operator().await.create_token(wire::CreateTokenRequest { single_use, ..Default::default() }).await;
         let created = created.expect("created").into_inner();
         (created.id, created.token.split('.').nth(1).expect("its secret").to_owned())
     };
@@ -127,7 +128,7 @@ async fn the_join_tokens_of_a_revoked_admin_end_too() {
         test.operator().await.create_token(wire::CreateTokenRequest::default()).await.expect("created").into_inner();
     other.create_member_token(wire::CreateMemberTokenRequest::default()).await.expect("created");
     for single_use in [false, true] {
-        other.create_token(wire::CreateTokenRequest { valid_ms: 0, single_use }).await.expect("created");
+        other.create_token(wire::CreateTokenRequest { single_use, ..Default::default() }).await.expect("created");
     }
     let mut access = test.access().await;
     let removed =

@@ -1,7 +1,7 @@
 //! The file of `bellows controller --pools`: one YAML document for each node pool.
 
 use bellows_types::app::bounds::{self, Bounds, is_label_key};
-use bellows_types::pool::{MAX_POOL_NAME_BYTES, PoolHeadroom, PoolSpec};
+use bellows_types::pool::{MAX_POOL_NAME_BYTES, PoolHeadroom, PoolSpec, check_agent_flags};
 use bellows_types::{Permille, Resources};
 use serde_json::json;
 
@@ -79,6 +79,7 @@ fn pool() -> ValueFormat<PoolSpec> {
         .field("provider", provider, |pool| &mut pool.provider)
         .required("[/usr/local/bin/my-provider]")
         .describe("Creates, lists and deletes servers");
+    block.field("agent_flags", agent_flags(), |pool| &mut pool.agent_flags).describe("Further flags of each agent");
     block.rule(|pool, block, problems| {
         if pool.min > pool.max && block.has("max") {
             problems.add(
@@ -96,6 +97,15 @@ fn pool() -> ValueFormat<PoolSpec> {
         }
     });
     block.build()
+}
+
+fn agent_flags() -> ValueFormat<Vec<String>> {
+    words("a list of words, for example [--ingress-port=80]").check(|flags, field, problems| {
+        match check_agent_flags(&flags) {
+            Ok(()) => Some(flags),
+            Err(problem) => field.reject(problems, problem),
+        }
+    })
 }
 
 fn server_size() -> ValueFormat<Resources> {
@@ -155,6 +165,7 @@ mod tests {
         let cases = [
             ("min: 4", 5, "min"),
             ("labels: {zone: a b}", 5, "labels"),
+            ("agent_flags: [--ingress-port 80]", 5, "agent_flags"),
             ("headrom: 1", 5, "headrom"),
             (&format!("---\n{POOL}"), 6, "name"),
             ("price: 0", 5, "price"),

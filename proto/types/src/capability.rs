@@ -47,6 +47,8 @@ pub const ORPHANS: &str = "orphans";
 pub const ROUTE_CERTIFICATES: &str = "route-certificates";
 /// `policy.standby`, and the orders `Standby` and `Wake`.
 pub const STANDBY: &str = "standby";
+/// `CreateTokenRequest.with_script`.
+pub const STARTUP_SCRIPT: &str = "startup-script";
 /// `OrderAction::StopAfterJob`. An agent without it would end the session on such an order.
 pub const STOP_AFTER_JOB: &str = "stop-after-job";
 pub const VOLUME_GENERATIONS: &str = "volume-generations";
@@ -98,7 +100,7 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 36] = [
+const SINCE_NAMES: [&str; 37] = [
     LIKE_DOCKER,
     NAMED_QUEUES,
     METRIC_HEADERS,
@@ -132,6 +134,7 @@ const SINCE_NAMES: [&str; 36] = [
     ORPHANS,
     ROUTE_CERTIFICATES,
     STANDBY,
+    STARTUP_SCRIPT,
     STOP_AFTER_JOB,
     VOLUME_GENERATIONS,
     TENANT_LISTS,

@@ -13,6 +13,8 @@ pub const PROVIDER_TIMEOUT: Millis = Millis(120_000);
 /// Leaves room for the rest of a key in a DNS label.
 pub const MAX_POOL_NAME_BYTES: usize = 40;
 const KEY_DIGITS: usize = 10;
+/// With these, a start-up script still fits into the 16 KiB of user data that EC2 accepts.
+const MAX_AGENT_FLAGS_BYTES: usize = 2_048;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolSpec {
@@ -27,6 +29,8 @@ pub struct PoolSpec {
     pub join_timeout: Millis,
     /// How long a server must have been unneeded before it is drained.
     pub unneeded_after: Millis,
+    /// Further arguments of the agents that the start-up script starts.
+    pub agent_flags: Vec<String>,
     /// A program and its first arguments.
     pub provider: Vec<String>,
     /// Of one server. Either all pools have a price or none has.
@@ -92,4 +96,17 @@ impl PoolSpec {
 /// Returns CPU and memory as one number. One CPU counts like 4 GiB, the usual ratio of a cloud's servers.
 pub fn size_as_cost(size: Resources) -> u64 {
     size.cpu.0 + (size.memory.0 >> 22)
+}
+
+/// Checks the arguments that a start-up script gives to its agent. They end up in an environment file of systemd.
+pub fn check_agent_flags(flags: &[String]) -> Result<(), String> {
+    if flags.iter().map(|flag| flag.len() + 1).sum::<usize>() > MAX_AGENT_FLAGS_BYTES {
+        return Err(format!("the flags have more than {MAX_AGENT_FLAGS_BYTES} bytes; use fewer"));
+    }
+    let is_special = |one: char| one.is_whitespace() || one.is_control() || "\"'\\".contains(one);
+    flags.iter().find(|flag| flag.is_empty() || flag.contains(is_special)).map_or(Ok(()), |flag| {
+        Err(format!(
+            "systemd would split or unquote {flag:?}; give each word by itself, without spaces, quotes and backslashes"
+        ))
+    })
 }

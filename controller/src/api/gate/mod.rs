@@ -34,6 +34,7 @@ use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 
 use crate::auth::{ApiCall, AuditNotes, Caller, CallerConnection, connection_of, member_of, node_of};
+use crate::bootstrap::{DOWNLOAD_PATH, download};
 use crate::services::Services;
 use crate::status::status_of_refusal;
 
@@ -84,6 +85,9 @@ impl Gate {
 
     async fn pass(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let (head, body) = request.into_parts();
+        if head.uri.path().starts_with(DOWNLOAD_PATH) {
+            return Ok(download(&self.services, &head).await);
+        }
         let connection = connection_of(&head.extensions)?.clone();
         let (service, method) =
             head.uri.path().strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();

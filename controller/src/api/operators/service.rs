@@ -293,8 +293,7 @@ impl Operator for OperatorService {
         request: Request<proto::CreateTokenRequest>,
     ) -> GrpcAnswer<proto::CreateTokenResponse> {
         let (by, message) = ApiCall::split(request)?;
-        let admits = if message.single_use { TokenUse::OneAgent } else { TokenUse::Agents };
-        token::create_token(&self.0, &by, Millis(message.valid_ms), admits).await.map(Response::new)
+        token::create_for_agents(&self.0, &by, message).await.map(Response::new)
     }
 
     async fn status(&self, request: Request<proto::StatusRequest>) -> GrpcAnswer<proto::StatusResponse> {

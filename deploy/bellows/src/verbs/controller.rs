@@ -3,11 +3,12 @@
 use std::convert::Infallible;
 use std::io::IsTerminal;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bellows_controller::{Controller, ControllerConfig, DEFAULT_CERTIFICATE_LIFE, DEFAULT_ELECTION_TIMEOUT, Rules};
 use bellows_types::feature_level;
+use bellows_types::pool::PoolSpec;
 use bellows_types::ports::{CONTROLLER_PORT, DASHBOARD_PORT};
 use clap::Args;
 use serde_json::json;
@@ -142,9 +143,24 @@ async fn keep_releasing_memory() -> Infallible {
     }
 }
 
+/// Also checks `agent_flags`. A mistake in them would otherwise only show as rented servers that never join.
+fn load_pools(path: &Path) -> Result<Vec<PoolSpec>, Failure> {
+    let pools = crate::appfile::load_pools(path)?;
+    for pool in &pools {
+        // The agent's unit and the start-up script set these.
+        let set = ["agent", "--state=.", "--controller=localhost:7400", "--name=node"];
+        super::agent::AgentArgs::augment_args(clap::Command::new("agent"))
+            .try_get_matches_from(set.into_iter().chain(pool.agent_flags.iter().map(String::as_str)))
+            .map_err(|error| {
+                Failure::from_clap(&error).context(&format!("{}: agent_flags of pool {}", path.display(), pool.name))
+            })?;
+    }
+    Ok(pools)
+}
+
 fn config(arguments: ControllerArgs) -> Result<ControllerConfig, Failure> {
     Ok(ControllerConfig {
-        pools: arguments.pools.as_deref().map(crate::appfile::load_pools).transpose()?.unwrap_or_default(),
+        pools: arguments.pools.as_deref().map(load_pools).transpose()?.unwrap_or_default(),
         store: arguments.store.unwrap_or_else(|| arguments.state.join("images")),
         state: arguments.state,
         listen: arguments.listen,

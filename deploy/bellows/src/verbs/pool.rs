@@ -28,6 +28,8 @@ Pools are set with `bellows controller --pools FILE`, one YAML document for each
   unneeded_after: 5m
   provider: [/usr/local/bin/my-provider]      # is run with `create KEY`, `delete KEY` and `list`
 
+The package has providers for AWS EC2 and Hetzner in /usr/share/bellows/providers.
+
 Example:
   bellows pool ls";
 

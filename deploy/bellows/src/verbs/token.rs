@@ -2,10 +2,12 @@
 
 use bellows_proto::access::{ListJoinTokensRequest, RemoveJoinTokenRequest};
 use bellows_proto::operator::{CreateMemberTokenRequest, CreateTokenRequest, CreateTokenResponse};
+use bellows_types::capability::STARTUP_SCRIPT;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::access;
+use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -16,10 +18,14 @@ const AFTER: &str = "\
 Examples:
   bellows token                          the token on stdout, instructions on stderr
   bellows agent --controller HOST:PORT --token \"$(bellows token --valid 10m)\"
+  bellows token --script -- --label zone=a | ssh root@10.0.0.6 sh
+
+With --script, the new server needs no copy of Bellows. The script downloads the executable from a controller, checks its SHA-256, and \
+installs the agent as a service. It also works as the user data of a cloud server.
 
 Treat the token as a password: until it expires, it can add servers to the cluster.
 
-JSON: {token, id, expires_unix_ms, controller}";
+JSON: {token, id, expires_unix_ms, controller}. With --script: {token, id, expires_unix_ms, controllers, script}";
 
 pub const DEFAULT_VALID_MS: u64 = 3_600_000;
 
@@ -41,6 +47,14 @@ pub struct TokenArgs {
     /// Admit only one server
     #[arg(long)]
     once: bool,
+
+    /// Print a shell script that installs Bellows on one new server and joins it
+    #[arg(long, conflicts_with = "controller")]
+    script: bool,
+
+    /// With --script: further flags of `bellows agent`
+    #[arg(last = true, requires = "script")]
+    flags: Vec<String>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -70,10 +84,41 @@ pub async fn run(arguments: TokenArgs, globals: &Globals) -> Result<(), Failure>
     if arguments.controller {
         return for_controller(arguments.valid, None, globals).await;
     }
+    if arguments.script {
+        return print_script(arguments, globals).await;
+    }
     let mut connection = if arguments.once { access::connect(globals).await? } else { Connection::open(globals)? };
-    let request = CreateTokenRequest { valid_ms: arguments.valid, single_use: arguments.once };
-    let response = connection.call(async |client| client.create_token(request).await).await?;
+    let request = CreateTokenRequest { valid_ms: arguments.valid, single_use: arguments.once, ..Default::default() };
+    let response = connection.call(async |client| client.create_token(request.clone()).await).await?;
     print(&response, &connection, arguments.valid, "bellows agent --controller", globals)
+}
+
+async fn print_script(arguments: TokenArgs, globals: &Globals) -> Result<(), Failure> {
+    let mut connection = Connection::open(globals)?;
+    LeaderCapabilities::fetch(&mut connection).await?.require(STARTUP_SCRIPT, "--script")?;
+    let request = CreateTokenRequest {
+        valid_ms: arguments.valid,
+        single_use: true,
+        with_script: true,
+        agent_flags: arguments.flags,
+    };
+    let response = connection.call(async |client| client.create_token(request.clone()).await).await?;
+    if response.controllers.iter().all(|address| address.starts_with("127.")) {
+        output::message!(
+            "warning: the script has only a loopback address of the controller; for other servers, restart the controller with --advertise HOST"
+        );
+    }
+    if globals.json() {
+        return output::json(&json!({
+            "token": response.token,
+            "id": response.id,
+            "expires_unix_ms": response.expires_unix_ms,
+            "controllers": response.controllers,
+            "script": response.script,
+        }));
+    }
+    output::message!("Run this script as root on one new server within {}.", units::show_ms(arguments.valid));
+    output::text(&response.script)
 }
 
 async fn list(globals: &Globals) -> Result<(), Failure> {

@@ -386,7 +386,7 @@ impl Operator for MockService {
         Ok(Response::new(CreateTokenResponse {
             token: "bellows-token".to_owned(),
             expires_unix_ms: 1_700_000_000_000,
-            id: String::new(),
+            ..Default::default()
         }))
     }
 

@@ -3,12 +3,14 @@
 use bellows_core::input::Request;
 use bellows_core::model::access::AccessChange;
 use bellows_core::model::group::MemberToken;
-use bellows_proto::operator::CreateTokenResponse;
+use bellows_proto::operator::{CreateTokenRequest, CreateTokenResponse};
+use bellows_types::pool::check_agent_flags;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 use tonic::Status;
 
 use crate::auth::{ApiCall, JoinToken, hash_secret, join_token_id};
+use crate::bootstrap::startup_script;
 use crate::services::Services;
 
 /// One hour.
@@ -24,6 +26,22 @@ pub(crate) enum TokenUse {
     Controller {
         replaces: Option<u64>,
     },
+}
+
+pub(crate) async fn create_for_agents(
+    services: &Services,
+    by: &ApiCall,
+    request: CreateTokenRequest,
+) -> Result<CreateTokenResponse, Status> {
+    check_agent_flags(&request.agent_flags)
+        .map_err(|problem| Status::invalid_argument(format!("agent_flags: {problem}")))?;
+    let admits = if request.single_use || request.with_script { TokenUse::OneAgent } else { TokenUse::Agents };
+    let mut response = create_token(services, by, Millis(request.valid_ms), admits).await?;
+    if request.with_script {
+        response.script = startup_script(services, &response.token, &request.agent_flags).await.text;
+        response.controllers = services.peers.controller_addresses();
+    }
+    Ok(response)
 }
 
 /// A `valid` of zero selects the default.
@@ -51,7 +69,7 @@ pub(crate) async fn create_token(
             services.group.add_token(by, hash, MemberToken { expires, replaces, used_by: None }).await?
         }
     }
-    Ok(CreateTokenResponse { token: token.to_string(), expires_unix_ms: expires.0, id })
+    Ok(CreateTokenResponse { token: token.to_string(), expires_unix_ms: expires.0, id, ..Default::default() })
 }
 
 impl Services {

@@ -29,11 +29,11 @@ fn docs() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs")
 }
 
-fn guide(name: &str) -> String {
+pub fn guide(name: &str) -> String {
     fs::read_to_string(docs().join(format!("{name}.md"))).expect("the manual has this guide")
 }
 
-fn succeed(command: &mut Command) {
+pub fn succeed(command: &mut Command) {
     let output = command.output().expect("it is installed");
     assert!(output.status.success(), "{command:?}: {}{}", text(&output.stdout), text(&output.stderr));
 }
@@ -69,7 +69,12 @@ fn follow(name: &str, project: BuildProject) {
 fn every_guide_has_a_test() {
     // `compose.rs` and `data/recovery_page.rs` test the first two. The others are no guides.
     const OTHER_PAGES: [&str; 5] = ["compose", "backup", "alternatives", "benchmarks", "known-issues"];
-    let sources = concat!(include_str!("mod.rs"), include_str!("servers.rs"), include_str!("canaries.rs"));
+    let sources = concat!(
+        include_str!("mod.rs"),
+        include_str!("servers.rs"),
+        include_str!("canaries.rs"),
+        include_str!("../cloud/mod.rs")
+    );
     for entry in fs::read_dir(docs()).expect("the manual is there").flatten() {
         let file = entry.file_name().to_string_lossy().into_owned();
         let Some(name) = file.strip_suffix(".md") else { continue };

@@ -1,0 +1,138 @@
+//! The executables that this controller offers to new servers: its own, and those that an admin has installed for other architectures.
+
+use std::fs::{File, Metadata};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bellows_registry::blocking;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::Mutex;
+
+use crate::state_dir::EXECUTABLES;
+
+/// Stays readable after an upgrade has replaced the file.
+const OWN_EXECUTABLE: &str = "/proc/self/exe";
+const ELF_HEADER_BYTES: usize = 64;
+
+#[derive(Clone, Copy)]
+pub(super) struct ServerArchitecture {
+    /// As in OCI images.
+    pub(super) name: &'static str,
+    /// As `uname -m` prints it, and as Rust names it.
+    pub(super) machine: &'static str,
+    /// `e_machine` in an ELF header.
+    elf_machine: u16,
+}
+
+const ARCHITECTURES: [ServerArchitecture; 2] = [
+    ServerArchitecture { name: "amd64", machine: "x86_64", elf_machine: 62 },
+    ServerArchitecture { name: "arm64", machine: "aarch64", elf_machine: 183 },
+];
+
+/// An open file, so that a download is not disturbed when the path is replaced.
+pub(super) struct NodeExecutable {
+    pub(super) file: File,
+    pub(super) sha256: String,
+    pub(super) metadata: Metadata,
+}
+
+pub(super) struct ExecutableOffer {
+    pub(super) architecture: ServerArchitecture,
+    /// The error tells the admin what to install.
+    pub(super) executable: Result<Arc<NodeExecutable>, String>,
+}
+
+pub(crate) struct NodeExecutables {
+    state: PathBuf,
+    /// The result of the last look at the files. A file is hashed on first use, and again only after a change.
+    known: Arc<Mutex<Vec<ExecutableOffer>>>,
+}
+
+impl NodeExecutables {
+    pub(crate) fn new(state: &Path) -> Self {
+        // Messages show the path on other servers.
+        let state = std::path::absolute(state).unwrap_or_else(|_| state.to_owned());
+        Self { state, known: Arc::default() }
+    }
+
+    pub(crate) fn state_folder(&self) -> &Path {
+        &self.state
+    }
+
+    /// Returns one offer for each architecture.
+    pub(super) async fn offers(&self) -> Vec<ExecutableOffer> {
+        // Callers wait here, and not on blocking threads, while the first one hashes.
+        let mut known = self.known.clone().lock_owned().await;
+        let folder = self.state.join(EXECUTABLES);
+        blocking(move || {
+            *known = ARCHITECTURES.iter().map(|architecture| offer(&folder, *architecture, &known)).collect();
+            known.iter().map(|offer| ExecutableOffer { executable: offer.executable.clone(), ..*offer }).collect()
+        })
+        .await
+    }
+}
+
+fn offer(folder: &Path, architecture: ServerArchitecture, known: &[ExecutableOffer]) -> ExecutableOffer {
+    let name = architecture.name;
+    let is_own = architecture.machine == std::env::consts::ARCH;
+    let path = if is_own { PathBuf::from(OWN_EXECUTABLE) } else { folder.join(format!("bellows-{name}")) };
+    let before = known.iter().find(|offer| offer.architecture.name == name);
+    let executable = open(&path, architecture, before.and_then(|offer| offer.executable.as_ref().ok()));
+    let executable = executable.map_err(|error| {
+        let path = path.display();
+        match error.kind() {
+            _ if is_own => format!("the leader cannot read its own executable: {error}"),
+            io::ErrorKind::NotFound => {
+                format!("the leader has no executable for {name}; copy Bellows for {name} to {path} on each controller")
+            }
+            _ => format!("the leader cannot use {path}: {error}; replace it with Bellows for {name}"),
+        }
+    });
+    ExecutableOffer { architecture, executable }
+}
+
+fn open(
+    path: &Path,
+    architecture: ServerArchitecture,
+    before: Option<&Arc<NodeExecutable>>,
+) -> io::Result<Arc<NodeExecutable>> {
+    let mut file = File::open(path)?;
+    let metadata = file.metadata()?;
+    let version = |file: &Metadata| (file.dev(), file.ino(), file.len(), file.ctime(), file.ctime_nsec());
+    if let Some(before) = before.filter(|before| version(&before.metadata) == version(&metadata)) {
+        return Ok(before.clone());
+    }
+
+    let mut header = [0; ELF_HEADER_BYTES];
+    if metadata.len() >= ELF_HEADER_BYTES as u64 {
+        file.read_exact(&mut header)?;
+    }
+    check_header(&header, metadata.len(), architecture).map_err(io::Error::other)?;
+    let mut hasher = Sha256::new_with_prefix(header);
+    io::copy(&mut file, &mut hasher)?;
+    Ok(Arc::new(NodeExecutable { file, sha256: hex::encode(hasher.finalize()), metadata }))
+}
+
+/// Detects an archive, the executable of another architecture, and a copy that has not finished.
+fn check_header(
+    header: &[u8; ELF_HEADER_BYTES],
+    bytes: u64,
+    architecture: ServerArchitecture,
+) -> Result<(), &'static str> {
+    let number =
+        |at: usize, size: usize| header[at..at + size].iter().rfold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    // The magic number, 64 bits, and little-endian.
+    if !header.starts_with(b"\x7fELF\x02\x01") {
+        return Err("it is not a Linux executable");
+    }
+    if number(18, 2) != u64::from(architecture.elf_machine) {
+        return Err("it is built for another architecture");
+    }
+    // Linkers put the section headers at the end: `e_shoff`, `e_shentsize` and `e_shnum`.
+    if number(40, 8).saturating_add(number(58, 2) * number(60, 2)) > bytes {
+        return Err("it is incomplete");
+    }
+    Ok(())
+}
