@@ -12,6 +12,7 @@ mod app_logs;
 mod bench;
 mod builds;
 mod client;
+mod cloud;
 mod compose;
 mod cp;
 mod dashboard;
