@@ -23,7 +23,10 @@ fn freestanding(source: &str, executable: &Path) {
     let target = env::var("TARGET").expect("cargo sets TARGET");
     let here = env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
     let layout = Path::new(&here).join("init/bare.ld");
+    // The linker of cargo's configuration, without which another architecture cannot be linked.
+    let linker = env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}"));
     let status = Command::new(rustc)
+        .args(linker)
         .args(["--edition", "2024", "--crate-type", "bin", "--target", &target])
         .args(["-C", "panic=abort", "-C", "opt-level=s", "-C", "relocation-model=static", "-C", "debuginfo=0"])
         .args([

@@ -1,5 +1,6 @@
 //! Link settings of the executable. It is started often (launchers, and each command of the OCI runtime), and linking decides how long that takes.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
@@ -19,7 +20,7 @@ fn main() -> io::Result<()> {
     println!("cargo:rustc-link-arg-bins=-no-pie");
     let libraries = ["libc.a", "libm.a", "libgcc_eh.a"].map(find_library);
     if let [Some(c), Some(m), Some(unwinder)] = &libraries
-        && compiles_for_this_machine()
+        && has_single_archive()
     {
         [c, m, unwinder].iter().for_each(|path| println!("cargo:rerun-if-changed={}", path.display()));
         let dir = PathBuf::from(env::var_os("OUT_DIR").ok_or(io::ErrorKind::NotFound)?);
@@ -69,15 +70,20 @@ fn linker_reads_scripts() -> bool {
     version.starts_with("GNU ld") || version.contains("LLD")
 }
 
-/// The C compiler's archives are those of the machine that builds. Before glibc 2.34, parts of the C library are in other archives.
-fn compiles_for_this_machine() -> bool {
+/// Before glibc 2.34, parts of the C library are in other archives.
+fn has_single_archive() -> bool {
     let gnu = env::var_os("CARGO_CFG_TARGET_ENV").is_some_and(|kind| kind == "gnu");
-    gnu && env::var_os("HOST") == env::var_os("TARGET") && find_library("libpthread.so").is_none()
+    gnu && find_library("libpthread.so").is_none()
+}
+
+/// Returns the C compiler for the target. The system's own has only the archives of the machine that builds.
+fn compiler() -> Option<OsString> {
+    if env::var_os("HOST") == env::var_os("TARGET") { Some("cc".into()) } else { env::var_os("RUSTC_LINKER") }
 }
 
 /// Returns where the C compiler has a library. When one is missing, the executable loads shared libraries as usual.
 fn find_library(name: &str) -> Option<PathBuf> {
-    let output = Command::new("cc").arg(format!("-print-file-name={name}")).output().ok()?;
+    let output = Command::new(compiler()?).arg(format!("-print-file-name={name}")).output().ok()?;
     let path = PathBuf::from(String::from_utf8(output.stdout).ok()?.trim());
     path.is_absolute().then_some(path)
 }
