@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use bellows_types::Architecture;
 use serde_json::{Value, json};
 
 use super::DeclaredApp;
@@ -30,6 +31,8 @@ pub struct ImageBuild {
     pub secrets: Vec<BuildSecret>,
     /// Names in the builder's own storage, for `FROM` in other builds.
     pub tags: Vec<String>,
+    /// Limits the build to these of the cluster's architectures. Empty: all of them.
+    pub platforms: Vec<Architecture>,
     pub no_cache: bool,
     pub pull: bool,
     pub always: bool,
@@ -92,6 +95,8 @@ fn long_form() -> ValueFormat<ImageBuild> {
     const DOCKERFILES: [&str; 2] = ["dockerfile", "dockerfile_inline"];
     const NETWORKS: [(&str, BuildNetwork); 3] =
         [("default", BuildNetwork::Default), ("host", BuildNetwork::Host), ("none", BuildNetwork::None)];
+    const PLATFORMS: [(&str, Architecture); 2] =
+        [("linux/amd64", Architecture::Amd64), ("linux/arm64", Architecture::Arm64)];
     let mut block = BlockFormat::<ImageBuild>::new("a folder");
     block
         .field("context", non_empty_text(NOT_BLANK), |build| &mut build.context)
@@ -116,6 +121,11 @@ fn long_form() -> ValueFormat<ImageBuild> {
     block
         .field("tags", list("a list, for example [shop-base]", non_empty_text(NOT_BLANK)), |build| &mut build.tags)
         .describe("Names by which other builds can use the image in `FROM`");
+    block
+        .field("platforms", list("a list, for example [linux/amd64]", keyword(&PLATFORMS)), |build| {
+            &mut build.platforms
+        })
+        .describe("Builds only for these of the cluster's platforms: `linux/amd64`, `linux/arm64` [default: all]");
     block
         .field("no_cache", boolean(), |build| &mut build.no_cache)
         .describe("Runs every instruction again in each build [default: false]");

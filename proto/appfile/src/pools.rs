@@ -1,5 +1,6 @@
 //! The file of `bellows controller --pools`: one YAML document for each node pool.
 
+use bellows_types::Architecture;
 use bellows_types::app::bounds::{self, Bounds, is_label_key};
 use bellows_types::pool::{MAX_POOL_NAME_BYTES, PoolHeadroom, PoolSpec, check_agent_flags};
 use bellows_types::{Permille, Resources};
@@ -8,7 +9,7 @@ use serde_json::json;
 use super::block::{Field, Problem, Problems};
 use super::block_format::BlockFormat;
 use super::collections::{TextMap, words};
-use super::scalars::{boolean, cpu, duration, hourly_price, integer, name, percent, size};
+use super::scalars::{boolean, cpu, duration, hourly_price, integer, keyword, name, percent, size};
 use super::value_format::ValueFormat;
 use super::yaml::{self, YamlValue};
 
@@ -58,6 +59,9 @@ fn pool() -> ValueFormat<PoolSpec> {
         .required("{cpu: 4, memory: 15Gi}")
         .describe("Of one node");
     block.field("labels", LABELS.sorted(), |pool| &mut pool.labels).describe("Of each node");
+    block
+        .field("architecture", keyword(&Architecture::ALL.map(|one| (one.name(), one))), |pool| &mut pool.architecture)
+        .describe("Of the servers' processors");
     block.field("min", integer(SERVERS, "0"), |pool| &mut pool.min).describe("Fewest servers");
     block.field("max", integer(SERVERS, "20"), |pool| &mut pool.max).required("20").describe("Most servers");
     block.field("headroom", headroom(), |pool| &mut pool.headroom).describe("Capacity that stays free");
@@ -167,6 +171,7 @@ mod tests {
             ("labels: {zone: a b}", 5, "labels"),
             ("agent_flags: [--ingress-port 80]", 5, "agent_flags"),
             ("headrom: 1", 5, "headrom"),
+            ("architecture: arm", 5, "architecture"),
             (&format!("---\n{POOL}"), 6, "name"),
             ("price: 0", 5, "price"),
             ("price: $0.05", 5, "price"),

@@ -9,6 +9,8 @@ use crate::app::{
     AppKind, AppNames, AppSpec, ContainerOptions, MetricPolicy, Mounts, ReleaseRules, RouteTimeouts, Scale,
 };
 
+/// `RegisterImageRequest.other_digests`, and images for arm64.
+pub const ARCHITECTURES: &str = "architectures";
 pub const AUTO_IDLE_GRACE: &str = "auto-idle-grace";
 /// `RecordBackup`, and `stranded` of volumes and their restores.
 pub const BACKUP_FOLDERS: &str = "backup-folders";
@@ -100,7 +102,7 @@ pub const BEFORE_NAMES: [&str; 11] = [
     ROUTE_TIMEOUTS,
 ];
 
-const SINCE_NAMES: [&str; 37] = [
+const SINCE_NAMES: [&str; 38] = [
     LIKE_DOCKER,
     NAMED_QUEUES,
     METRIC_HEADERS,
@@ -121,6 +123,7 @@ const SINCE_NAMES: [&str; 37] = [
     SCRATCH_ON_DISK,
     FOLLOW_REDIRECTS,
     ATOMIC_APPLY,
+    ARCHITECTURES,
     BACKUP_FOLDERS,
     POOLS,
     REBALANCING,

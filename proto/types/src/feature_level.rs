@@ -24,7 +24,7 @@ pub const ACCOUNTS: u32 = 9;
 pub const OBSERVABILITY: u32 = 10;
 /// Canaries, sticky sessions, stopped or deferred rollouts, named queues and headers of metrics, `like_docker`,
 /// stopped apps, measured memory, quotas that count it, disk quotas, renewals and revocations of accounts, the last
-/// backup, successors of removed nodes, and shutdown notices.
+/// backup, successors of removed nodes, shutdown notices, and images for arm64.
 pub const ROLLOUTS: u32 = 11;
 
 /// The highest level of this version.

@@ -6,6 +6,7 @@ pub mod account;
 mod address_range;
 pub mod allowance;
 pub mod app;
+pub mod architecture;
 pub mod capability;
 pub mod capacity;
 mod error_chain;
@@ -34,6 +35,7 @@ pub mod wire;
 pub use address_range::ClusterRange;
 pub use allowance::Allowance;
 pub use app::AppSpec;
+pub use architecture::{Architecture, ImageManifests, ManifestDigests};
 pub use error_chain::error_chain;
 pub use ids::{
     AppId, Fence, Generation, LastOrder, Leadership, NodeId, OperationId, OrderSequence, ReplicaId, RevisionNumber,

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::app::AppSpec;
+use crate::architecture::Architecture;
 use crate::units::{Millis, Permille, Resources};
 
 /// A provider that has not ended after this time is killed.
@@ -21,6 +22,7 @@ pub struct PoolSpec {
     pub name: String,
     /// What one server offers to replicas.
     pub size: Resources,
+    pub architecture: Architecture,
     pub labels: BTreeMap<String, String>,
     pub min: u32,
     pub max: u32,
@@ -82,9 +84,14 @@ impl PoolSpec {
         self.price.map_or_else(|| size_as_cost(self.size), |price| price.0)
     }
 
+    /// Returns whether the free capacity of such a node counts for this pool's headroom.
+    pub fn shares_headroom(&self, labels: &BTreeMap<String, String>, architecture: Architecture) -> bool {
+        architecture == self.architecture && self.has_labels(labels)
+    }
+
     /// Returns whether an empty server could run a replica of the app.
     pub fn suits(&self, app: &AppSpec) -> bool {
-        app.resources.fits(&self.size) && app.accepts_labels(&self.labels)
+        app.resources.fits(&self.size) && app.accepts_labels(&self.labels) && app.runs_on(self.architecture)
     }
 
     /// Returns whether a node with these labels counts for the headroom.

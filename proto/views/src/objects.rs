@@ -102,6 +102,8 @@ pub struct NodeView {
     pub declared: ResourcesView,
     pub labels: std::collections::BTreeMap<String, String>,
     pub version: String,
+    /// `amd64` or `arm64`. Absent until the node has reported to the leader.
+    pub architecture: Option<String>,
     /// Where other nodes reach its replicas.
     pub link_address: Option<String>,
     pub broken_links: Vec<BrokenLinkView>,
@@ -138,6 +140,8 @@ pub struct ImageView {
     /// Absent for an image that all tenants share.
     pub tenant: Option<String>,
     pub digest: String,
+    /// The digest of its manifest for each architecture.
+    pub manifests: std::collections::BTreeMap<String, String>,
     /// Registry and repository. Absent for an image that was loaded from a file.
     pub source: Option<String>,
     pub size_bytes: u64,
@@ -289,6 +293,7 @@ impl From<operator::Node> for NodeView {
             declared: resources_view(node.declared),
             labels: node.labels,
             version: node.version,
+            architecture: non_empty(node.architecture),
             link_address: Some(node.link_address).filter(|address| !address.is_empty()),
             broken_links: node
                 .broken_links
@@ -351,6 +356,10 @@ impl From<operator::Image> for ImageView {
             image: image.name,
             tenant: non_empty(image.tenant),
             source: non_empty(image.source),
+            manifests: match image.manifests.is_empty() {
+                true => [(bellows_types::Architecture::Amd64.to_string(), image.digest.clone())].into(),
+                false => image.manifests,
+            },
             digest: image.digest,
             size_bytes: image.size_bytes,
             at_unix_ms: image.at_unix_ms,

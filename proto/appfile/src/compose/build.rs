@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bellows_types::Architecture;
 use serde_json::json;
 
 use super::draft::AppDraft;
@@ -48,6 +49,12 @@ pub fn add_image(draft: &mut AppDraft<'_>) -> ComposeResult {
                 fields.insert("contexts", contexts);
             }
             _ => {}
+        }
+    }
+    for item in build.items_at("platforms") {
+        match Architecture::of_platform(item.text()?) {
+            Some(architecture) => fields.push("platforms", item.holding(format!("linux/{architecture}"))),
+            None => draft.findings.no_effect(item, "nodes are linux/amd64 or linux/arm64"),
         }
     }
     for item in build.items_at("secrets") {

@@ -16,7 +16,7 @@ const TRANSLATED: &str = "image command entrypoint environment env_file labels l
     healthcheck.test healthcheck.interval healthcheck.timeout healthcheck.retries healthcheck.disable \
     healthcheck.start_period healthcheck.start_interval \
     build.context build.dockerfile build.dockerfile_inline build.args build.target build.labels build.additional_contexts \
-    build.secrets build.no_cache build.pull build.network build.tags \
+    build.secrets build.no_cache build.pull build.network build.tags build.platforms \
     deploy.mode deploy.replicas deploy.placement.constraints deploy.placement.max_replicas_per_node \
     deploy.resources.limits.cpus deploy.resources.limits.memory deploy.resources.limits.pids \
     deploy.resources.reservations.cpus deploy.resources.reservations.memory \
@@ -47,7 +47,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
         "a rollout continues when its replicas are ready; `rollback_after` in x-bellows undoes one that fails",
     ),
     (
-        "build.cache_from build.cache_to build.platforms build.provenance build.sbom build.shm_size build.ulimits \
+        "build.cache_from build.cache_to build.provenance build.sbom build.shm_size build.ulimits \
          build.isolation build.no_cache_filter",
         "one image is built for the cluster, with the builder's defaults",
     ),

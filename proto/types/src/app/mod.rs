@@ -58,6 +58,7 @@ pub use validate::{FieldError, NAME_RULE};
 #[cfg(feature = "wire")]
 pub use wire::check_size;
 
+use crate::architecture::ImageManifests;
 use crate::units::{Millis, Resources};
 
 /// One revision of an app, as declared.
@@ -70,6 +71,8 @@ pub struct AppSpec {
     pub image: String,
     /// The manifest digest that `image` resolved to, `sha256:<64 hex>`.
     pub image_digest: String,
+    #[serde(default, skip_serializing_if = "ImageManifests::is_only_amd64")]
+    pub image_manifests: ImageManifests,
     /// Replaces the image's entrypoint when not empty.
     pub command: Vec<String>,
     /// Replaces the image's default arguments when not empty.
@@ -214,6 +217,7 @@ impl AppSpec {
         let fields = [
             ("canary", !self.release.canary.is_empty()),
             ("stop_on_errors", self.release.ignores_errors),
+            ("image", !self.image_manifests.is_only_amd64()),
             ("sticky", self.traffic.sticky.is_some()),
             ("like_docker", self.like_docker.is_some()),
             ("policy.metrics.redis.library", self.metrics().iter().any(MetricPolicy::has_named_queue)),

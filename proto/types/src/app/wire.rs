@@ -5,6 +5,7 @@ use sha2::{Digest as _, Sha256};
 use super::{
     AppKind, AppNames, AppSpec, DisconnectPolicy, EgressRule, ReleaseRules, ReplicaLimits, SecurityOptions, Traffic,
 };
+use crate::architecture::ImageManifests;
 use crate::ids::SpecDigest;
 use crate::units::Millis;
 use crate::wire::{InvalidField, convert_all, required};
@@ -61,6 +62,7 @@ impl From<&AppSpec> for proto::AppSpec {
             tenant: spec.tenant.clone(),
             image: spec.image.clone(),
             image_digest: spec.image_digest.clone(),
+            image_manifests: spec.image_manifests.to_wire(),
             command: spec.command.clone(),
             args: spec.args.clone(),
             env: spec.env.clone(),
@@ -126,6 +128,7 @@ impl TryFrom<proto::AppSpec> for AppSpec {
             tenant: spec.tenant,
             image: spec.image,
             image_digest: spec.image_digest,
+            image_manifests: ImageManifests::from_wire("image_manifests", spec.image_manifests)?,
             command: spec.command,
             args: spec.args,
             env: spec.env,
