@@ -17,7 +17,7 @@ use super::digest::Digest;
 use super::docker::{descriptor, manifest};
 use super::elf;
 use super::error::{Error, Result, io_error};
-use super::metadata::{self, this_architecture};
+use super::metadata::{self, THIS_ARCHITECTURE};
 use super::store::{Store, check_name};
 use super::verify::verify_layers;
 
@@ -117,7 +117,7 @@ fn config_json(config: &BuildConfig, layer: &Digest) -> Vec<u8> {
         .expect("no field of a config is required");
     let rootfs = RootFsBuilder::default().typ("layers").diff_ids(vec![layer.to_string()]).build();
     let image: ImageConfiguration = ImageConfigurationBuilder::default()
-        .architecture(Arch::from(this_architecture()))
+        .architecture(Arch::from(THIS_ARCHITECTURE))
         .os(Os::Linux)
         .config(run)
         .rootfs(rootfs.expect("no field of a rootfs is required"))

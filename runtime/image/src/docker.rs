@@ -83,7 +83,7 @@ fn stage_one(
         layers.push(descriptor(layer_type(staged, &digest)?, &digest, bytes));
     }
     let manifest = manifest(descriptor(MediaType::ImageConfig, &config, config_bytes), layers);
-    Ok(SelectedManifest { digest: Digest::of(&manifest), manifest, names: offer.names })
+    Ok(SelectedManifest { digest: Digest::of(&manifest), manifest, names: offer.names, others: Vec::new() })
 }
 
 /// Checks the digest of a member whose name contains one.

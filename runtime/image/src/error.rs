@@ -62,7 +62,7 @@ pub enum Error {
     },
     #[error("image {digest} cannot be used: {why}")]
     Unusable { digest: Digest, why: String },
-    #[error("no image for linux/{wanted} in {}: it offers {offered}; build or save it for linux/{wanted}", path.display())]
+    #[error("no image for {wanted} in {}: it offers {offered}; build or save it for {wanted}", path.display())]
     NoPlatform { path: PathBuf, wanted: String, offered: String },
     #[error("no image `{pick}` in {}: it contains {names}", path.display())]
     NoSuchImage { path: PathBuf, pick: String, names: String },

@@ -78,7 +78,7 @@ pub use load::{ImageUpload, LoadedImage};
 pub use metadata::{Blob, BlobKind};
 pub use pins::Pins;
 pub use refusal::{EntryRejection, EntryRule};
-pub use remote::{MANIFEST_TYPES, RemoteManifest};
+pub use remote::{IndexEntry, MANIFEST_TYPES, RemoteManifest};
 pub use select::ImageSelector;
 pub use store::{ImageSummary, Store};
 #[cfg(target_os = "linux")]

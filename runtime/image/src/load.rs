@@ -16,7 +16,7 @@ use super::docker;
 use super::error::{Result, io_error};
 use super::layer_cache::LayerCache;
 use super::limits::ImageLimits;
-use super::metadata::{self, Blob, LayerBlob, ParsedManifest};
+use super::metadata::{self, ARCHITECTURES, Blob, LayerBlob, ParsedManifest, THIS_ARCHITECTURE};
 use super::select::{self, ImageSelector, SelectedManifest, layout};
 use super::source::ImageSource;
 use super::staging::StagingFolder;
@@ -27,6 +27,10 @@ use super::verify::{ImageTotals, verify_layers};
 pub struct LoadedImage {
     /// Digest of the manifest.
     pub digest: Digest,
+    /// `amd64` or `arm64`.
+    pub architecture: &'static str,
+    /// The same image for further architectures. All other fields describe one architecture.
+    pub others: Vec<LoadedImage>,
     /// Names under which it was registered. Empty if neither the caller nor the image gave a valid one.
     pub names: Vec<String>,
     pub layers: usize,
@@ -36,6 +40,13 @@ pub struct LoadedImage {
     pub unpacked_bytes: u64,
     /// Files, directories and links of all layers.
     pub inodes: u64,
+}
+
+impl LoadedImage {
+    /// Returns the image for each of its architectures.
+    pub fn all(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.others)
+    }
 }
 
 /// Checked images in a temporary store, which lacks the layers that an earlier upload has checked.
@@ -69,34 +80,37 @@ impl Store {
         Ok(self.load_wanted(source, &wanted, limits)?.pop().expect("one was chosen, or that was an error"))
     }
 
-    /// Loads the selected images: all of them or, after an error, none.
+    /// Loads the selected images for this machine's architecture: all of them or, after an error, none.
     pub fn load_wanted(
         &self,
         source: &Path,
         wanted: &ImageSelector<'_>,
         limits: &ImageLimits,
     ) -> Result<Vec<LoadedImage>> {
-        let loaded = self.import(source, wanted, limits, None)?.images;
+        let loaded = self.import(source, wanted, &[THIS_ARCHITECTURE], limits, None)?.images;
         for image in &loaded {
             image.names.iter().try_for_each(|name| self.register(name, &image.digest))?;
         }
         Ok(loaded)
     }
 
-    /// Checks the selected images like [`Self::load_wanted`], but registers no names. The folder `cache` remembers checked layers.
+    /// Checks the selected images like [`Self::load_wanted`], but for all architectures, and registers no names.
+    ///
+    /// The folder `cache` remembers checked layers.
     pub fn prepare_upload(
         &self,
         source: &Path,
         wanted: &ImageSelector<'_>,
         cache: Option<&Path>,
     ) -> Result<ImageUpload> {
-        self.import(source, wanted, self.limits(), cache)
+        self.import(source, wanted, &ARCHITECTURES, self.limits(), cache)
     }
 
     fn import(
         &self,
         source: &Path,
         wanted: &ImageSelector<'_>,
+        architectures: &[&'static str],
         limits: &ImageLimits,
         cache: Option<&Path>,
     ) -> Result<ImageUpload> {
@@ -104,7 +118,7 @@ impl Store {
         let staging = self.staging()?;
         let source = ImageSource::open(source, staging.path(), limits)?;
         let cache = cache.map(|folder| LayerCache::new(folder, staging.path()));
-        let staged = StagedBlobs { folder: &staging, limits, cache, unread: RefCell::default() };
+        let staged = StagedBlobs { folder: &staging, architectures, limits, cache, unread: RefCell::default() };
         let images = match layout_kind(&source, limits)? {
             LayoutKind::Oci => staged.stage_layout(&source, wanted)?,
             LayoutKind::Docker => docker::stage(&staged, &source, wanted)?,
@@ -141,6 +155,8 @@ fn layout_kind(source: &ImageSource, limits: &ImageLimits) -> Result<LayoutKind>
 /// Blobs in the staging folder, in files named after their digest.
 pub(super) struct StagedBlobs<'a> {
     pub folder: &'a StagingFolder,
+    /// The accepted ones.
+    architectures: &'a [&'static str],
     pub limits: &'a ImageLimits,
     cache: Option<LayerCache>,
     unread: RefCell<BTreeMap<Digest, String>>,
@@ -180,21 +196,25 @@ impl StagedBlobs<'_> {
     }
 
     fn stage_layout(&self, source: &ImageSource, wanted: &ImageSelector<'_>) -> Result<Vec<SelectedManifest>> {
-        let mut images = layout(source, wanted, self.limits)?;
-        for image in &mut images {
-            let parsed = self.parse(image)?;
-            self.stage_blob(source, &parsed.config, parsed.config_bytes)?;
-            let (_, diff_ids) = metadata::parse_config(&parsed, &self.read(&parsed.config)?)?;
-            for (layer, diff_id) in parsed.layers.iter().zip(&diff_ids) {
-                if !self.skip_if_known(layer, diff_id, &select::member(&layer.digest)) {
-                    self.stage_blob(source, &layer.digest, layer.bytes)?;
-                }
+        let stage_all = |mut image: SelectedManifest| {
+            let others = std::mem::take(&mut image.others);
+            SelectedManifest::of_present([image].into_iter().chain(others).map(|one| self.stage_manifest(source, one)))
+        };
+        layout(source, wanted, self.architectures, self.limits)?.into_iter().map(stage_all).collect()
+    }
+
+    fn stage_manifest(&self, source: &ImageSource, image: SelectedManifest) -> Result<SelectedManifest> {
+        let parsed = self.parse(&image)?;
+        self.stage_blob(source, &parsed.config, parsed.config_bytes)?;
+        let (_, diff_ids) = metadata::parse_config(&parsed, &self.read(&parsed.config)?, self.architectures)?;
+        for (layer, diff_id) in parsed.layers.iter().zip(&diff_ids) {
+            if !self.skip_if_known(layer, diff_id, &select::member(&layer.digest)) {
+                self.stage_blob(source, &layer.digest, layer.bytes)?;
             }
-            // In archives with both formats, only `manifest.json` has the tags that users gave.
-            let tags = docker::tags_of(source, &parsed.config, self.limits)?;
-            image.names = if tags.is_empty() { std::mem::take(&mut image.names) } else { tags };
         }
-        Ok(images)
+        // In archives with both formats, only `manifest.json` has the tags that users gave.
+        let tags = docker::tags_of(source, &parsed.config, self.limits)?;
+        Ok(if tags.is_empty() { image } else { SelectedManifest { names: tags, ..image } })
     }
 
     fn parse(&self, image: &SelectedManifest) -> Result<ParsedManifest> {
@@ -204,20 +224,29 @@ impl StagedBlobs<'_> {
     fn check(&self, source: &ImageSource, image: &SelectedManifest, wanted: &ImageSelector<'_>) -> Result<LoadedImage> {
         let parsed = self.parse(image)?;
         let config = self.read(&parsed.config)?;
+        let (configuration, _) = metadata::parse_config(&parsed, &config, self.architectures)?;
+        let architecture = metadata::architecture_of(image.digest, &configuration, self.architectures)?;
         let manifest_bytes = image.manifest.len() as u64;
         let verified = verify_layers(&parsed, manifest_bytes, &config, self.limits, self.cache.as_ref(), |layer| {
             self.open(layer)
         })?;
         let ImageTotals { layers, bytes, unpacked_bytes, inodes } = verified;
         let names = select::names(source, image, wanted);
-        Ok(LoadedImage { digest: image.digest, names, layers, bytes, unpacked_bytes, inodes })
+        let others: Vec<_> =
+            image.others.iter().map(|other| self.check(source, other, wanted)).collect::<Result<_>>()?;
+        if others.iter().any(|other| other.architecture == architecture) {
+            return Err(
+                source.not_an_image(format!("its index lists an image for {architecture} under another platform"))
+            );
+        }
+        Ok(LoadedImage { digest: image.digest, architecture, others, names, layers, bytes, unpacked_bytes, inodes })
     }
 
     /// Publishes the blobs of all images at once, because they may share some. Manifests come last.
     fn publish(&self, store: &Store, images: &[SelectedManifest]) -> Result<()> {
         let mut blobs = BTreeMap::new();
         let mut manifests = BTreeMap::new();
-        for image in images {
+        for image in images.iter().flat_map(SelectedManifest::all) {
             let path = self.folder.path().join(format!("manifest-{}", image.digest.hex()));
             if manifests.insert(image.digest, path.clone()).is_none() {
                 copy_hashed(&mut &image.manifest[..], &path, "manifest", self.limits.metadata_bytes)?;

@@ -1,4 +1,4 @@
-//! Parses manifests, indexes and configs, and checks that the image can run here.
+//! Parses manifests, indexes and configs, and checks that the image can run on Linux.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +7,10 @@ use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest,
 use super::digest::Digest;
 use super::error::{Error, Result};
 use super::limits::ImageLimits;
+
+/// The architectures that nodes can have, as named in images.
+pub(super) const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
+pub(super) const THIS_ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
 pub(super) const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 pub(super) const DOCKER_INDEX: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
@@ -190,18 +194,33 @@ fn bounded(what: &str, descriptor: &Descriptor, limit: u64) -> Result<u64> {
     }
 }
 
-/// Parses the config. It must match this machine and have one diff id for each layer.
-pub(super) fn parse_config(image: &ParsedManifest, bytes: &[u8]) -> Result<(ImageConfiguration, Vec<Digest>)> {
+/// Returns which of the `accepted` architectures a config has.
+pub(super) fn architecture_of(
+    image: Digest,
+    config: &ImageConfiguration,
+    accepted: &[&'static str],
+) -> Result<&'static str> {
+    let (os, architecture) = (config.os().to_string(), config.architecture().to_string());
+    let found = accepted.iter().find(|name| os == "linux" && **name == architecture);
+    found.copied().ok_or_else(|| {
+        unusable(image, format!("it is for {os}/{architecture}; build or save it for {}", platforms(accepted)))
+    })
+}
+
+/// Returns `linux/amd64 or linux/arm64`.
+pub(super) fn platforms(architectures: &[&str]) -> String {
+    architectures.iter().map(|name| format!("linux/{name}")).collect::<Vec<_>>().join(" or ")
+}
+
+/// Parses the config. It must have an `accepted` architecture, and one diff id for each layer.
+pub(super) fn parse_config(
+    image: &ParsedManifest,
+    bytes: &[u8],
+    accepted: &[&'static str],
+) -> Result<(ImageConfiguration, Vec<Digest>)> {
     let invalid = |source| Error::Metadata { what: "config", digest: image.config, source };
     let config = ImageConfiguration::from_reader(bytes).map_err(invalid)?;
-    let (os, architecture) = (config.os().to_string(), config.architecture().to_string());
-    if os != "linux" || architecture != this_architecture() {
-        let wanted = this_architecture();
-        let why = format!(
-            "it is for {os}/{architecture} and this machine is linux/{wanted}; build or save it for linux/{wanted}"
-        );
-        return Err(unusable(image.digest, why));
-    }
+    architecture_of(image.digest, &config, accepted)?;
     if config.rootfs().typ() != "layers" {
         return Err(unusable(
             image.digest,
@@ -218,17 +237,6 @@ pub(super) fn parse_config(image: &ParsedManifest, bytes: &[u8]) -> Result<(Imag
     }
     let diff_ids = diff_ids.iter().map(|text| Ok(text.parse::<Digest>()?)).collect::<Result<Vec<_>>>()?;
     Ok((config, diff_ids))
-}
-
-/// Returns this machine's architecture as named in images.
-pub(super) fn this_architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "x86" => "386",
-        "powerpc64" => "ppc64le",
-        other => other,
-    }
 }
 
 pub(super) fn unusable(digest: Digest, why: String) -> Error {

@@ -8,7 +8,7 @@ use super::digest::Digest;
 use super::error::{Error, Result};
 use super::limits::ImageLimits;
 use super::load::LoadedImage;
-use super::metadata::{digest_of, is_manifest, parse_index, this_architecture};
+use super::metadata::{ARCHITECTURES, digest_of, is_manifest, parse_index, platforms};
 use super::source::ImageSource;
 use super::store::check_name;
 
@@ -47,6 +47,35 @@ pub(super) struct SelectedManifest {
     pub manifest: Vec<u8>,
     /// Default names in the store.
     pub names: Vec<String>,
+    /// The same image for further architectures.
+    pub others: Vec<SelectedManifest>,
+}
+
+impl SelectedManifest {
+    /// Returns one image with those of its manifests that the source has, or else the best error.
+    ///
+    /// `docker save` and `skopeo copy` keep an image's whole index, also if they write the blobs of only one architecture.
+    pub fn of_present(manifests: impl Iterator<Item = Result<Self>>) -> Result<Self> {
+        let (mut found, mut absent) = (Vec::<Self>::new(), Vec::new());
+        for manifest in manifests {
+            match manifest {
+                Ok(manifest) if found.iter().any(|known| known.digest == manifest.digest) => {}
+                Ok(manifest) => found.push(manifest),
+                Err(error @ (Error::NoPlatform { .. } | Error::MissingMember { .. })) => absent.push(error),
+                Err(error) => return Err(error),
+            }
+        }
+        if found.is_empty() {
+            let error = absent.into_iter().min_by_key(|error| matches!(error, Error::NoPlatform { .. }));
+            return Err(error.expect("at least one architecture is wanted"));
+        }
+        let first = found.remove(0);
+        Ok(Self { others: found, ..first })
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.others)
+    }
 }
 
 /// Returns the selected candidates, at least one.
@@ -139,6 +168,7 @@ pub(super) fn no_name_twice(source: &ImageSource, images: &[LoadedImage]) -> Res
 pub(super) fn layout(
     source: &ImageSource,
     wanted: &ImageSelector<'_>,
+    architectures: &[&str],
     limits: &ImageLimits,
 ) -> Result<Vec<SelectedManifest>> {
     let Some(bytes) = source.read_member("index.json", limits.metadata_bytes)? else {
@@ -146,7 +176,16 @@ pub(super) fn layout(
     };
     let index = parse_index(Digest::of(&bytes), &bytes)?;
     let chosen = select(source, offers(source, &index), wanted)?;
-    chosen.into_iter().map(|offer| resolve(source, offer, limits)).collect()
+    let resolve_all = |offer| {
+        let each = architectures.iter().map(|architecture| resolve(source, offer, architecture, limits));
+        SelectedManifest::of_present(each).map_err(|error| match error {
+            Error::NoPlatform { path, offered, .. } => {
+                Error::NoPlatform { path, wanted: platforms(architectures), offered }
+            }
+            other => other,
+        })
+    };
+    chosen.iter().map(resolve_all).collect()
 }
 
 /// Groups descriptors: those with equal names are one image for several platforms, those with equal digests one image with several names.
@@ -169,23 +208,24 @@ fn offers<'a>(source: &ImageSource, index: &'a ImageIndex) -> Vec<ImageCandidate
     offers
 }
 
-/// Follows nested indexes to the manifest for this platform.
+/// Follows nested indexes to the manifest for an architecture.
 fn resolve(
     source: &ImageSource,
-    offer: ImageCandidate<Vec<&Descriptor>>,
+    offer: &ImageCandidate<Vec<&Descriptor>>,
+    architecture: &str,
     limits: &ImageLimits,
 ) -> Result<SelectedManifest> {
-    check_one_image(source, &offer)?;
-    let mut descriptor = pick(source, &offer.what)?.clone();
+    check_one_image(source, offer, architecture)?;
+    let mut descriptor = pick(source, &offer.what, architecture)?.clone();
     for _ in 0..MAX_DEPTH {
         let digest = digest_of(&descriptor)?;
         let content = read_verified(source, &descriptor, digest, limits)?;
         if is_manifest(&descriptor) == Some(true) {
-            return Ok(SelectedManifest { digest, manifest: content, names: offer.names });
+            return Ok(SelectedManifest { digest, manifest: content, names: offer.names.clone(), others: Vec::new() });
         }
         let index = parse_index(digest, &content)?;
         let images: Vec<&Descriptor> = index.manifests().iter().filter(|descriptor| is_image(descriptor)).collect();
-        descriptor = pick(source, &images)?.clone();
+        descriptor = pick(source, &images, architecture)?.clone();
     }
     Err(source.not_an_image(format!("it has more than {MAX_DEPTH} indexes in each other")))
 }
@@ -213,21 +253,20 @@ fn read_verified(
     }
 }
 
-/// Returns the image for this platform.
-fn pick<'a>(source: &ImageSource, images: &[&'a Descriptor]) -> Result<&'a Descriptor> {
+fn pick<'a>(source: &ImageSource, images: &[&'a Descriptor], architecture: &str) -> Result<&'a Descriptor> {
     if images.is_empty() {
         return Err(source.not_an_image("its index lists no image".to_owned()));
     }
-    preferred(images).ok_or_else(|| Error::NoPlatform {
+    preferred(images, architecture).ok_or_else(|| Error::NoPlatform {
         path: source.path().to_owned(),
-        wanted: this_architecture().to_owned(),
+        wanted: platforms(&[architecture]),
         offered: images.iter().map(|image| platform(image)).collect::<Vec<_>>().join(", "),
     })
 }
 
 /// Refuses to guess among entries of `index.json` that lack a name or a platform, because they may be unrelated images.
-fn check_one_image(source: &ImageSource, offer: &ImageCandidate<Vec<&Descriptor>>) -> Result<()> {
-    let fitting = on_this_platform(&offer.what);
+fn check_one_image(source: &ImageSource, offer: &ImageCandidate<Vec<&Descriptor>>, architecture: &str) -> Result<()> {
+    let fitting = for_architecture(&offer.what, architecture);
     let are_variants = !offer.called.is_empty() && fitting.iter().all(|image| image.platform().is_some());
     if are_variants || fitting.iter().all(|other| other.digest() == fitting[0].digest()) {
         return Ok(());
@@ -236,30 +275,28 @@ fn check_one_image(source: &ImageSource, offer: &ImageCandidate<Vec<&Descriptor>
     Err(Error::SeveralImages { path: source.path().to_owned(), names })
 }
 
-/// Returns the first image for this platform with the lowest variant, such as amd64 before amd64/v3. It runs on every node.
-pub(super) fn preferred<'a>(images: &[&'a Descriptor]) -> Option<&'a Descriptor> {
-    let is_baseline =
-        |variant: &str| matches!((this_architecture(), variant), (_, "") | ("amd64", "v1") | ("arm64", "v8"));
+/// Returns the first image for an architecture with the lowest variant, such as amd64 before amd64/v3. It runs on every node.
+pub(super) fn preferred<'a>(images: &[&'a Descriptor], architecture: &str) -> Option<&'a Descriptor> {
+    let is_baseline = |variant: &str| matches!((architecture, variant), (_, "") | ("amd64", "v1") | ("arm64", "v8"));
     let variant =
         |image: &&Descriptor| image.platform().as_ref()?.variant().clone().filter(|variant| !is_baseline(variant));
-    on_this_platform(images).into_iter().min_by_key(variant)
+    for_architecture(images, architecture).into_iter().min_by_key(variant)
 }
 
 pub(super) fn is_image(descriptor: &Descriptor) -> bool {
     is_manifest(descriptor).is_some() && annotation(descriptor, REFERENCE_TYPE).is_none()
 }
 
-/// Returns the images for this platform, or, if there are none, those without a platform.
-fn on_this_platform<'a>(images: &[&'a Descriptor]) -> Vec<&'a Descriptor> {
-    let ours = |image: &&&Descriptor| {
-        image.platform().as_ref().is_some_and(|platform| {
-            *platform.os() == Os::Linux && *platform.architecture() == Arch::from(this_architecture())
-        })
+/// Returns the images for an architecture. Those without a platform count only if no image names one that nodes can have.
+fn for_architecture<'a>(images: &[&'a Descriptor], architecture: &str) -> Vec<&'a Descriptor> {
+    let is_for = |image: &Descriptor, architecture: &str| {
+        let platform = image.platform().as_ref();
+        platform
+            .is_some_and(|platform| *platform.os() == Os::Linux && *platform.architecture() == Arch::from(architecture))
     };
-    let exact: Vec<&Descriptor> = images.iter().filter(ours).copied().collect();
-    match exact.is_empty() {
-        true => images.iter().copied().filter(|image| image.platform().is_none()).collect(),
-        false => exact,
+    match images.iter().any(|image| ARCHITECTURES.iter().any(|known| is_for(image, known))) {
+        true => images.iter().copied().filter(|image| is_for(image, architecture)).collect(),
+        false => images.iter().copied().filter(|image| image.platform().is_none()).collect(),
     }
 }
 

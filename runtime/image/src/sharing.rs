@@ -75,7 +75,7 @@ impl Store {
             }
             config => config?,
         };
-        let (_, diff_ids) = metadata::parse_config(&parsed, &config)?;
+        let (_, diff_ids) = metadata::parse_config(&parsed, &config, &[metadata::THIS_ARCHITECTURE])?;
         let layers = wanted_layers(&parsed.layers, &diff_ids);
         let unpacked = self.unpacked_layers(&layers)?;
         missing.retain(|blob| {

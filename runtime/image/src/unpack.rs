@@ -123,8 +123,11 @@ impl Store {
 
     fn unpack_once(&self, digest: &Digest, mode: ReuseMode) -> Result<()> {
         let parsed = self.read_manifest(digest)?;
-        let (configuration, diff_ids) =
-            metadata::parse_config(&parsed, &self.read_metadata("config", &parsed.config)?)?;
+        let (configuration, diff_ids) = metadata::parse_config(
+            &parsed,
+            &self.read_metadata("config", &parsed.config)?,
+            &[metadata::THIS_ARCHITECTURE],
+        )?;
         let layers = wanted_layers(&parsed.layers, &diff_ids);
         let staging = self.staging()?;
         let folder = staging.path().join("tree");

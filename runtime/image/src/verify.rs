@@ -51,7 +51,7 @@ pub(super) fn verify_layers(
     cache: Option<&LayerCache>,
     open: impl Fn(&Digest) -> Result<File>,
 ) -> Result<ImageTotals> {
-    let (configuration, diff_ids) = metadata::parse_config(parsed, config)?;
+    let (configuration, diff_ids) = metadata::parse_config(parsed, config, &metadata::ARCHITECTURES)?;
     let mut plan = TreePlan::new(limits);
     let mut used = UnpackedTotals::default();
     let mut accounts = AccountFiles::default();

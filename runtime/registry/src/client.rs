@@ -1,11 +1,12 @@
 //! Fetches manifests and blobs. Each operation tries its endpoints in order: mirrors first, the registry last.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use bellows_image::{BlobKind, Digest, Error as StoreError, ImageLimits, RemoteManifest};
+use bellows_image::{BlobKind, Digest, Error as StoreError, ImageLimits, IndexEntry, RemoteManifest};
 use bellows_proto::types::RegistryEndpoint;
+use bellows_types::{Architecture, ManifestDigests};
 use reqwest::Method;
 
 use crate::connection::RegistryConnection;
@@ -27,16 +28,30 @@ const RETRY_TIME: Duration = Duration::from_secs(15);
 pub struct RegistryClient {
     stall_timeout: Duration,
     connections: Mutex<BTreeMap<String, Arc<RegistryConnection>>>,
-    /// The manifest for this platform, by the digest of what a tag named.
-    resolved: Mutex<BTreeMap<Digest, Digest>>,
+    /// The manifests, by the digest of what a tag named.
+    resolved: Mutex<BTreeMap<Digest, ManifestDigests>>,
 }
 
-/// The verified metadata of an image for this machine's platform.
-#[derive(Debug)]
+/// What a tag or a digest means.
+#[derive(Debug, Default)]
 pub struct ResolvedImage {
+    pub manifests: ManifestDigests,
+    /// For the architectures of [`Architecture::to_download`].
+    pub metadata: BTreeMap<Architecture, ImageMetadata>,
+}
+
+/// The verified manifest and config for one architecture.
+#[derive(Debug)]
+pub struct ImageMetadata {
     pub digest: Digest,
     pub manifest: Vec<u8>,
     pub config: Vec<u8>,
+}
+
+/// What one document of a registry is.
+enum Document {
+    Index(Vec<IndexEntry>),
+    Image(Architecture, ImageMetadata),
 }
 
 impl Default for RegistryClient {
@@ -57,13 +72,21 @@ impl RegistryClient {
     }
 
     /// Resolves a tag or a digest. Waits for short rate limits, and retries after server errors.
-    pub async fn resolve(&self, endpoints: &[RegistryEndpoint], version: &str) -> Result<ResolvedImage> {
+    ///
+    /// Fetches only the manifests for the `used` architectures, because registries count each one as a pull.
+    pub async fn resolve(
+        &self,
+        endpoints: &[RegistryEndpoint],
+        version: &str,
+        used: &BTreeSet<Architecture>,
+    ) -> Result<ResolvedImage> {
         let fetched = &FetchedDocuments::default();
-        with_retries(|| first_success(endpoints, move |endpoint| self.resolve_at(endpoint, version, fetched))).await
+        with_retries(|| first_success(endpoints, move |endpoint| self.resolve_at(endpoint, version, used, fetched)))
+            .await
     }
 
-    /// Returns the manifest that a tag means now. A known one costs a HEAD request, which registries do not count as a pull.
-    pub async fn current_digest(&self, endpoints: &[RegistryEndpoint], tag: &str) -> Result<Digest> {
+    /// Returns the manifests that a tag means now. A known one costs a HEAD request, which registries do not count as a pull.
+    pub async fn current_manifests(&self, endpoints: &[RegistryEndpoint], tag: &str) -> Result<ManifestDigests> {
         first_success(endpoints, |endpoint| async move {
             let response = self
                 .connect(endpoint)?
@@ -73,10 +96,12 @@ impl RegistryClient {
             let named =
                 response.headers().get("docker-content-digest").and_then(|value| value.to_str().ok()?.parse().ok());
             match named.and_then(|named: Digest| {
-                self.resolved.lock().unwrap_or_else(PoisonError::into_inner).get(&named).copied()
+                self.resolved.lock().unwrap_or_else(PoisonError::into_inner).get(&named).cloned()
             }) {
-                Some(digest) => Ok(digest),
-                None => Ok(self.resolve_at(endpoint, tag, &FetchedDocuments::default()).await?.digest),
+                Some(manifests) => Ok(manifests),
+                None => {
+                    Ok(self.resolve_at(endpoint, tag, &BTreeSet::new(), &FetchedDocuments::default()).await?.manifests)
+                }
             }
         })
         .await
@@ -131,25 +156,70 @@ impl RegistryClient {
         &self,
         endpoint: &RegistryEndpoint,
         version: &str,
+        used: &BTreeSet<Architecture>,
         fetched: &FetchedDocuments,
     ) -> Result<ResolvedImage> {
-        let mut manifest = self.manifest(endpoint, version, fetched).await?;
-        let named = Digest::of(&manifest);
-        for _ in 0..MAX_MANIFEST_DEPTH {
-            match RemoteManifest::parse(&manifest, &ImageLimits::default())? {
-                RemoteManifest::Index(entry) => manifest = self.manifest(endpoint, &entry.to_string(), fetched).await?,
-                RemoteManifest::Image { config } => {
-                    let (digest, expected) = (Digest::of(&manifest), config.bytes);
-                    let config = self.document(endpoint, "blobs", &config.digest.to_string()).await?;
-                    if expected != Some(config.len() as u64) {
-                        return Err(self.connect(endpoint)?.invalid("the manifest states a wrong size of the config"));
+        // An index names the architectures of most entries. Only the others have to be read to list all manifests.
+        let (mut image, mut unread) = (ResolvedImage::default(), vec![(version.to_owned(), 1)]);
+        let named = Digest::of(&self.manifest(endpoint, version, fetched).await?);
+        while let Some((name, depth)) = unread.pop() {
+            match self.read(endpoint, &name, fetched).await? {
+                Document::Image(architecture, metadata) => {
+                    image.manifests.insert(architecture, metadata.digest.to_string());
+                    image.metadata.insert(architecture, metadata);
+                }
+                Document::Index(_) if depth == MAX_MANIFEST_DEPTH => {
+                    return Err(self.connect(endpoint)?.invalid("its indexes are nested too deeply"));
+                }
+                Document::Index(entries) => {
+                    for IndexEntry { digest, architecture } in entries {
+                        match architecture.and_then(|name| name.parse().ok()) {
+                            Some(architecture) => drop(image.manifests.insert(architecture, digest.to_string())),
+                            None => unread.push((digest.to_string(), depth + 1)),
+                        }
                     }
-                    self.remember(named, digest);
-                    return Ok(ResolvedImage { digest, manifest, config });
                 }
             }
         }
-        Err(self.connect(endpoint)?.invalid("its indexes are nested too deeply"))
+
+        let wanted = Architecture::to_download(image.manifests.keys().copied(), used);
+        let is_listed =
+            |architecture: &Architecture, digest: Digest| image.manifests[architecture] == digest.to_string();
+        image
+            .metadata
+            .retain(|architecture, read| wanted.contains(architecture) && is_listed(architecture, read.digest));
+        for architecture in wanted {
+            if image.metadata.contains_key(&architecture) {
+                continue;
+            }
+            match self.read(endpoint, &image.manifests[&architecture], fetched).await? {
+                Document::Image(found, metadata) if found == architecture => image.metadata.insert(found, metadata),
+                _ => {
+                    let problem =
+                        format!("the entry for linux/{architecture} in its index is no image for that platform");
+                    return Err(self.connect(endpoint)?.invalid(problem));
+                }
+            };
+        }
+        self.remember(named, image.manifests.clone());
+        Ok(image)
+    }
+
+    /// Reads an index, or a manifest with its config.
+    async fn read(&self, endpoint: &RegistryEndpoint, name: &str, fetched: &FetchedDocuments) -> Result<Document> {
+        let (manifest, limits) = (self.manifest(endpoint, name, fetched).await?, ImageLimits::default());
+        let expected = match RemoteManifest::parse(&manifest, &limits)? {
+            RemoteManifest::Index(entries) => return Ok(Document::Index(entries)),
+            RemoteManifest::Image { config } => config,
+        };
+        let config = self.document(endpoint, "blobs", &expected.digest.to_string()).await?;
+        let connection = self.connect(endpoint)?;
+        if expected.bytes != Some(config.len() as u64) {
+            return Err(connection.invalid("the manifest states a wrong size of the config"));
+        }
+        let name = RemoteManifest::architecture(&manifest, &config, &limits)?;
+        let architecture = name.parse().map_err(|problem| connection.invalid(format!("{name} {problem}")))?;
+        Ok(Document::Image(architecture, ImageMetadata { digest: Digest::of(&manifest), manifest, config }))
     }
 
     async fn manifest(&self, endpoint: &RegistryEndpoint, name: &str, fetched: &FetchedDocuments) -> Result<Vec<u8>> {
@@ -162,12 +232,12 @@ impl RegistryClient {
         Ok(manifest)
     }
 
-    fn remember(&self, named: Digest, manifest: Digest) {
+    fn remember(&self, named: Digest, manifests: ManifestDigests) {
         let mut resolved = self.resolved.lock().unwrap_or_else(PoisonError::into_inner);
         if resolved.len() >= MAX_KNOWN_INDEXES {
             resolved.pop_first();
         }
-        resolved.insert(named, manifest);
+        resolved.insert(named, manifests);
     }
 
     /// Reads a small document. One that is named by a digest is verified.

@@ -15,7 +15,7 @@ mod name;
 mod reply;
 mod tls;
 
-pub use client::{RegistryClient, ResolvedImage};
+pub use client::{ImageMetadata, RegistryClient, ResolvedImage};
 pub use download::{BlobDownload, DownloadProgress, blocking, download_image};
 pub use error::RegistryError;
 pub use name::{ImageReference, registry_host};

@@ -56,7 +56,7 @@ proptest! {
             prop_assert!(RemoteManifest::parse(&valid, &ImageLimits::default()).is_ok());
             let bytes = mutate(valid, &mutations);
             let digest = match RemoteManifest::parse(&bytes, &ImageLimits::default()) {
-                Ok(RemoteManifest::Index(digest)) => digest,
+                Ok(RemoteManifest::Index(entries)) => entries[0].digest,
                 Ok(RemoteManifest::Image { config }) => config.digest,
                 Err(_) => continue,
             };

@@ -96,7 +96,9 @@ fn correct(head: &str) -> Vec<u8> {
 async fn pull_with(client: &RegistryClient, servers: &[&Server]) -> Result<(), RegistryError> {
     let endpoints = &servers.iter().map(|server| server.endpoint.clone()).collect::<Vec<_>>();
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let (store, image) = (Store::open(folder.path())?, client.resolve(endpoints, "1").await?);
+    let (store, mut resolved) =
+        (Store::open(folder.path())?, client.resolve(endpoints, "1", &Default::default()).await?);
+    let (_, image) = resolved.metadata.pop_first().expect("one architecture is always fetched");
     store.put_metadata(&image.manifest, &image.config)?;
     let progress = DownloadProgress::default();
     let download = || {

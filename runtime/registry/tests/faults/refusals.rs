@@ -71,7 +71,8 @@ async fn an_image_is_not_missing_while_a_mirror_is_down() {
     let empty = Server::start(|_| Some(response("404 Not Found", b""))).await;
     // The controller resolves in tasks, so the future must be `Send`.
     let endpoints = [empty.endpoint.clone()];
-    let alone = tokio::spawn(async move { RegistryClient::default().resolve(&endpoints, "1").await });
+    let alone =
+        tokio::spawn(async move { RegistryClient::default().resolve(&endpoints, "1", &Default::default()).await });
     assert!(alone.await.expect("no panic").expect_err("missing").is_missing_image());
     let endpoint = empty.endpoint.clone();
     let login = tokio::spawn(async move { RegistryClient::default().check_login(endpoint).await });
