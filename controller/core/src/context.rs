@@ -276,6 +276,13 @@ impl<'a> ClusterView<'a> {
         }
     }
 
+    /// Returns the architectures of the nodes that this leader has heard, and of the pools.
+    pub fn architectures(&self) -> std::collections::BTreeSet<bellows_types::Architecture> {
+        let heard = self.state.nodes().filter(|(_, status)| status.ever_heard);
+        let pools = self.state.pools.pools.iter().filter(|pool| pool.spec.max > 0);
+        heard.map(|(_, status)| status.facts.architecture).chain(pools.map(|pool| pool.spec.architecture)).collect()
+    }
+
     /// Returns whether nothing may get an id, because the skip after a restore is not committed yet.
     pub fn waits_for_id_skip(&self) -> bool {
         self.model.has_ids_to_skip()

@@ -151,6 +151,8 @@ pub struct NodeFacts {
     pub boot: String,
     /// What the agent's cgroup subtree may use.
     pub capacity: Resources,
+    #[serde(default)]
+    pub architecture: bellows_types::Architecture,
     /// From the agent's configuration. They replace the labels of the join.
     pub labels: BTreeMap<String, String>,
     /// Of the agent.

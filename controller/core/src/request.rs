@@ -108,6 +108,8 @@ pub enum Request {
         name: String,
         /// Of the manifest.
         digest: String,
+        #[serde(default)]
+        manifests: bellows_types::ImageManifests,
         size: Bytes,
         /// See `ImageRecord::source`.
         source: String,

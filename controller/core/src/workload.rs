@@ -156,6 +156,7 @@ impl Workload {
             tenant: "default".to_owned(),
             image: "bench:1".to_owned(),
             image_digest: String::new(),
+            image_manifests: Default::default(),
             command: Vec::new(),
             args: Vec::new(),
             env: BTreeMap::new(),

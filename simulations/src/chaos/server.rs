@@ -131,6 +131,7 @@ impl SimulatedServer {
         core::input::NodeFacts {
             boot: self.boot_id(),
             capacity: self.capacity,
+            architecture: Default::default(),
             is_disk_full: false,
             labels: self.labels(),
             version: "0.1.0".to_owned(),

@@ -213,7 +213,8 @@ impl ElasticCluster {
             self.step(Input::TaskEnded { id, result });
         }
         for (key, pool) in self.cloud.take_booted(self.now) {
-            self.join(&key, pool.size, pool.labels);
+            let agent = self.join(&key, pool.size, pool.labels).and_then(|node| self.agents.get_mut(&node));
+            agent.into_iter().for_each(|agent| agent.facts.architecture = pool.architecture);
         }
         for node in self.agents.keys().copied().collect::<Vec<_>>() {
             self.run_agent(node);

@@ -1,11 +1,11 @@
-//! Random pools and apps of many sizes. After a peak the load is constant, and the pools must come to rest on cheaper servers.
+//! Random pools and apps of many sizes and of both architectures. After a peak the load is constant, and the pools must come to rest on cheaper servers.
 
 use std::collections::BTreeMap;
 
 use bellows_core::input::Request;
 use bellows_types::app::{DisruptionBudget, Spread, WhenFull};
 use bellows_types::pool::{HourlyPrice, PoolHeadroom, PoolSpec};
-use bellows_types::{AppSpec, Bytes, CpuMilli, Millis, Permille, Resources};
+use bellows_types::{AppSpec, Architecture, Bytes, CpuMilli, ImageManifests, Millis, Permille, Resources};
 
 use super::cluster::ElasticCluster;
 use super::faults::{require, run_checked};
@@ -23,9 +23,20 @@ const QUIET_SECONDS: u64 = 1_500;
 /// A replica was missing during a replacement, the servers cost more than at the peak, or the pools have not come to rest.
 pub fn replace_after_peak(seed: u64) -> Result<u64, String> {
     let mut random = RandomStream::new(seed, "replacements");
-    let mut cluster = ElasticCluster::new(seed, pools(&mut random));
+    let mut architectures = RandomStream::new(seed, "architectures");
+    let mut pools = pools(&mut random);
+    pools
+        .iter_mut()
+        .skip(1)
+        .filter(|_| architectures.permille(300))
+        .for_each(|pool| pool.architecture = Architecture::Arm64);
+    let mut cluster = ElasticCluster::new(seed, pools);
     cluster.join("node-1", size(random.between(1, 8), random.between(1, 8)), zone("a"));
-    let apps: Vec<AppSpec> = (0..random.between(1, 5)).map(|number| app(&mut random, number)).collect();
+    let mut apps: Vec<AppSpec> = (0..random.between(1, 5)).map(|number| app(&mut random, number)).collect();
+    for app in apps.iter_mut().filter(|_| architectures.permille(600)) {
+        let manifests = Architecture::ALL.map(|architecture| (architecture, format!("sha256:{architecture}")));
+        (app.image_digest, app.image_manifests) = ImageManifests::split(manifests.into());
+    }
     cluster.request(Request::apply(apps.clone()));
     cluster.cloud.is_spot_out_of_stock = true;
     run_checked(&mut cluster, 600)?;

@@ -13,8 +13,8 @@ use super::defaults::{choose_protocols, with_defaults};
 use super::nodes_for_volumes::VolumePlanner;
 use super::ports::PortCheck;
 use super::{
-    AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, certificates, image_defaults, projects, relations,
-    require_feature_level, signals, volume_groups,
+    AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, architectures, certificates, image_defaults,
+    projects, relations, require_feature_level, signals, volume_groups,
 };
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
@@ -135,7 +135,9 @@ fn complete(
         }
         mount.version = newest.version;
     }
-    let notices = image_defaults::complete(&ctx.view, spec, image)?;
+    spec.image_manifests = architectures::storable(&ctx.view, std::mem::take(&mut spec.image_manifests), true)?;
+    let mut notices = image_defaults::complete(&ctx.view, spec, image)?;
+    notices.extend(architectures::check(&ctx.view, spec)?);
     *spec = with_defaults(&ctx.view, std::mem::take(spec), default_memory);
     check_fields(spec)?;
     signals::check(&ctx.view, spec).map(|()| notices)

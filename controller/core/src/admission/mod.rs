@@ -4,6 +4,7 @@
 
 mod accounts;
 mod apps;
+mod architectures;
 mod certificates;
 mod defaults;
 mod image_defaults;
@@ -134,8 +135,9 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         Request::RemoveNode { node } => Change::RemoveNode { node: node_named(node)? }.into(),
         Request::Join { name, machine, labels } => Change::JoinNode { name, machine, labels }.into(),
         Request::ChooseRange(range) => Change::ChooseRange(range).into(),
-        Request::RegisterImage { name, digest, size, source } => {
-            Change::RegisterImage { name, digest, size, source }.into()
+        Request::RegisterImage { name, digest, manifests, size, source } => {
+            let manifests = architectures::storable(view, manifests, !source.is_empty())?;
+            Change::RegisterImage { name, digest, manifests, size, source }.into()
         }
         Request::RemoveImage { name } => Change::RemoveImage { name }.into(),
         Request::SetRegistry { host, settings } => Change::SetRegistry { host, settings }.into(),

@@ -129,6 +129,7 @@ impl<'a> VolumePlanner<'a> {
             Some(Filter::Cordoned | Filter::Draining) => format!("takes no new replicas (`bellows uncordon {name}`)"),
             Some(Filter::DiskFull) => "has a full disk; free space there".to_owned(),
             Some(Filter::NotUp) => "is not connected".to_owned(),
+            Some(Filter::Architecture(architecture)) => format!("is {architecture}, which image {} lacks", spec.image),
             Some(Filter::OldAgent) => "has an agent that is too old; upgrade it".to_owned(),
             Some(_) => "does not meet the app's `constraints`".to_owned(),
             None if !status.facts.has(MOUNTS) => "has an agent that is too old; upgrade it".to_owned(),

@@ -123,7 +123,7 @@ fn leave_routes_to_later_orphans(view: &ClusterView<'_>, own: &Replica, spec: &m
 /// Running replicas have their image and secrets, but new ones need them from the cluster.
 fn missing_parts(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
     let has_image = view.model.find_image(None, &spec.image_digest).is_some()
-        || view.model.used_images().contains(&spec.image_digest);
+        || view.model.used_images().contains(&*spec.image_digest);
     let image = (!has_image).then(|| {
         format!(
             "the cluster lacks the image {}, so replicas start only on nodes that have it; load or pull it again",

@@ -138,8 +138,11 @@ fn rank(
     let capacity = view.state.node(node).map(|status| status.facts.capacity).unwrap_or_default();
     let resources = group.apps.values().map(|app| app.serving().spec.resources.times(app.wanted.max(1)));
     let needed = resources.fold(Resources::default(), |sum, one| sum + one);
-    let is_unmet =
-        |app: &App| app.serving().spec.constraints.iter().any(|one| !one.is_met(view.label(node, &one.label)));
+    let is_unmet = |app: &App| {
+        let spec = &app.serving().spec;
+        view.state.node(node).is_some_and(|status| !spec.runs_on(status.facts.architecture))
+            || spec.constraints.iter().any(|one| !one.is_met(view.label(node, &one.label)))
+    };
     SuccessorRank {
         apps_with_unmet_constraints: group.apps.values().filter(|app| is_unmet(app)).count(),
         has_other_name: view.node_name(node) != view.node_name(removed),

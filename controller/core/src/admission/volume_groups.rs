@@ -64,6 +64,10 @@ pub(super) fn as_one_app<'a>(view: &ClusterView<'_>, specs: &[&'a AppSpec]) -> C
             *largest = std::cmp::max_by_key(*largest, mount, |one| one.size_bytes);
         }
     }
+    if let Some(narrowest) = specs.iter().min_by_key(|spec| spec.image_manifests.architectures().count()) {
+        all.image.clone_from(&narrowest.image);
+        all.image_manifests.clone_from(&narrowest.image_manifests);
+    }
     all.priority = specs.iter().map(|spec| spec.priority).min().unwrap_or_default();
     all.mounts.volumes = volumes.into_values().cloned().collect();
     Cow::Owned(all)

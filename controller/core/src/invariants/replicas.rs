@@ -66,6 +66,8 @@ impl Checker<'_> {
         let (id, node, spec) = (replica.id, replica.node, &app.current.spec);
         let violated = spec.constraints.iter().any(|constraint| !self.meets(node, constraint));
         self.require(!violated, 10, || format!("{id} violates a constraint on {node}"));
+        let can_run = self.view.state.node(node).is_none_or(|status| spec.runs_on(status.facts.architecture));
+        self.require(can_run, 10, || format!("the image of {id} lacks the architecture of {node}"));
         // Invariant 3 compares this count with the replicas.
         let here =
             self.view.state.apps.get(&replica.app).and_then(|status| status.per_node.get(&node)).map_or(0, |n| *n);

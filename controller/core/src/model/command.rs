@@ -116,6 +116,8 @@ pub enum Change {
         name: String,
         /// `sha256:<64 hex>` of the manifest.
         digest: String,
+        #[serde(default)]
+        manifests: bellows_types::ImageManifests,
         /// Manifest, config and layers together.
         size: Bytes,
         /// See `ImageRecord::source`.

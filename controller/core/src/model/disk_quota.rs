@@ -117,11 +117,17 @@ impl Model {
         Some(UploadLimit { tenant: tenant.to_owned(), quota, most: self.image_space(tenant, None).max(quota.0.into()) })
     }
 
-    /// Checks that the quota allows the name `key` to mean this image.
-    pub fn check_image_space(&self, key: &str, digest: &str, size: Bytes, now: Timestamp) -> Result<(), Refusal> {
+    /// Checks that the quota allows the name `key` to mean the image with these manifest digests.
+    pub fn check_image_space(
+        &self,
+        key: &str,
+        digests: BTreeSet<&str>,
+        size: Bytes,
+        now: Timestamp,
+    ) -> Result<(), Refusal> {
         let Some(tenant) = key_tenant(key) else { return Ok(()) };
         self.check_disk_growth(tenant, &format!("with this image, tenant {tenant}"), now, || DiskNeed {
-            images: self.image_space(tenant, Some((key, digest, size))),
+            images: self.image_space(tenant, Some((key, digests.clone(), size))),
             ..self.disk_need(tenant, now)
         })
     }
@@ -181,10 +187,12 @@ impl Model {
 
     /// Returns the size of the tenant's own images, optionally with one more key, digest and size. An image with
     /// several names counts once.
-    fn image_space(&self, tenant: &str, added: Option<(&str, &str, Bytes)>) -> u128 {
-        let own = self.own_images(tenant).map(|(key, image)| (key.as_str(), image.digest.as_str(), image.size));
-        let kept = own.filter(|(key, ..)| added.is_none_or(|(replaced, ..)| replaced != *key));
-        let sizes: BTreeMap<&str, Bytes> = kept.chain(added).map(|(_, digest, size)| (digest, size)).collect();
+    fn image_space(&self, tenant: &str, added: Option<(&str, BTreeSet<&str>, Bytes)>) -> u128 {
+        let replaced = added.as_ref().map(|(key, ..)| *key);
+        let own = self.own_images(tenant).filter(|(key, _)| replaced != Some(key.as_str()));
+        let kept = own.map(|(_, image)| (image.manifest_digests().collect(), image.size));
+        let sizes: BTreeMap<BTreeSet<&str>, Bytes> =
+            kept.chain(added.map(|(_, digests, size)| (digests, size))).collect();
         sizes.into_values().map(|size| u128::from(size.0)).sum()
     }
 }

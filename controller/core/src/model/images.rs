@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use bellows_types::is_same_image;
+use bellows_types::image_name::short_name;
+use bellows_types::{Architecture, ImageManifests, is_same_image};
 use serde::{Deserialize, Serialize};
 
 use super::command::Refusal;
@@ -27,6 +28,14 @@ impl ImageRecord {
     pub fn is_pulled(&self) -> bool {
         !self.source.is_empty()
     }
+
+    pub fn manifest_digests(&self) -> impl Iterator<Item = &str> + Clone {
+        self.manifests.with_digest(&self.digest).map(|(_, digest)| digest)
+    }
+
+    pub fn has_manifest(&self, digest: &str) -> bool {
+        self.manifest_digests().any(|own| own == digest)
+    }
 }
 
 impl App {
@@ -36,7 +45,7 @@ impl App {
     }
 
     pub fn uses_image(&self, digest: &str) -> bool {
-        self.revisions().any(|revision| revision.spec.image_digest == digest)
+        self.revisions().any(|revision| revision.spec.manifest_digests().any(|own| own == digest))
     }
 }
 
@@ -105,8 +114,9 @@ impl Model {
     pub fn find_image(&self, tenant: Option<&str>, name: &str) -> Option<(&String, &ImageRecord)> {
         let exact = self.images.get_key_value(&owned_key(tenant, name)).filter(|(_, image)| !image.is_pulled());
         exact.or_else(|| {
-            let matching =
-                self.images_of(tenant).filter(|(known, _, image)| is_same_image(known, name) || image.digest == name);
+            let matching = self
+                .images_of(tenant)
+                .filter(|(known, _, image)| is_same_image(known, name) || image.has_manifest(name));
             let is_used = |digest| tenant.is_some_and(|tenant| self.apps_of(tenant).any(|app| app.uses_image(digest)));
             let usable = matching
                 .filter(|(_, key, image)| !self.is_only_for_its_users(tenant, key, image) || is_used(&image.digest));
@@ -130,7 +140,9 @@ impl Model {
     pub fn image_source(&self, tenant: Option<&str>, digest: &str) -> Option<&str> {
         let by_revision = || {
             let mut specs = self.apps.values().flat_map(App::revisions).map(|revision| &revision.spec);
-            let spec = specs.find(|spec| spec.image_digest == digest && tenant.is_none_or(|own| own == spec.tenant))?;
+            let spec = specs.find(|spec| {
+                spec.manifest_digests().any(|own| own == digest) && tenant.is_none_or(|own| own == spec.tenant)
+            })?;
             self.find_image(self.access.isolated(&spec.tenant), &spec.image)
         };
         let (_, image) = self.find_image(tenant, digest).or_else(by_revision)?;
@@ -149,8 +161,37 @@ impl Model {
         }
     }
 
-    /// Returns the digests of all revisions that may run again.
-    pub fn used_images(&self) -> BTreeSet<&String> {
-        self.apps.values().flat_map(App::revisions).map(|revision| &revision.spec.image_digest).collect()
+    /// Returns the manifest digests of all revisions that may run again.
+    pub fn used_images(&self) -> BTreeSet<&str> {
+        self.apps.values().flat_map(App::revisions).flat_map(|revision| revision.spec.manifest_digests()).collect()
     }
+
+    /// Returns the manifests whose layers the controllers store.
+    ///
+    /// A loaded image may exist nowhere else, so they store all of it. Of a pulled image they store the `used` architectures.
+    pub fn manifests_to_store(&self, used: &BTreeSet<Architecture>) -> BTreeSet<&str> {
+        let pulled = self.images.iter().filter(|(_, image)| image.is_pulled());
+        let pulled_names: BTreeSet<&str> = pulled.map(|(key, _)| short_name(self.split_owner(key).1)).collect();
+        let named = self.images.values().map(|image| (&image.digest, &image.manifests, image.is_pulled()));
+        let specs = self.apps.values().flat_map(App::revisions).map(|revision| &revision.spec);
+        let running = specs
+            .map(|spec| (&spec.image_digest, &spec.image_manifests, pulled_names.contains(short_name(&spec.image))));
+
+        let mut stored = BTreeSet::new();
+        for (digest, manifests, is_pulled) in named.chain(running) {
+            stored.extend(stored_manifests(digest, manifests, is_pulled.then_some(used)));
+        }
+        stored
+    }
+}
+
+/// Returns the manifests of one image that the controllers store. `used` is `None` for a loaded image.
+pub fn stored_manifests<'a>(
+    digest: &'a str,
+    manifests: &'a ImageManifests,
+    used: Option<&BTreeSet<Architecture>>,
+) -> impl Iterator<Item = &'a str> + use<'a> {
+    let wanted = used.map(|used| Architecture::to_download(manifests.architectures(), used));
+    let is_wanted = move |architecture| wanted.as_ref().is_none_or(|wanted| wanted.contains(&architecture));
+    manifests.with_digest(digest).filter_map(move |(architecture, digest)| is_wanted(architecture).then_some(digest))
 }

@@ -39,13 +39,14 @@ use crate::ids::{
 };
 pub use addresses::MAX_ADDRESS;
 use bellows_types::ExitStatus;
+use bellows_types::ImageManifests;
 use bellows_types::app::{AppSpec, MetricValue};
 use bellows_types::ports::NodePorts;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Bytes;
 use command::{Change, NodeState, Outcome};
-pub use images::{RegistrySettings, key_tenant, owned_key};
+pub use images::{RegistrySettings, key_tenant, owned_key, stored_manifests};
 use route_index::RouteIndex;
 pub use secrets::SealedSecret;
 
@@ -260,7 +261,9 @@ pub struct TerminatedReplica {
 pub struct ImageRecord {
     /// `sha256:<64 hex>` of the manifest.
     pub digest: String,
-    /// Manifest, config and layers together.
+    #[serde(default, skip_serializing_if = "ImageManifests::is_only_amd64")]
+    pub manifests: ImageManifests,
+    /// Manifests, configs and layers together. A pulled image counts the architectures that the cluster had at its pull.
     pub size: Bytes,
     /// Registry and repository that it was pulled from. Empty: it was loaded from a file.
     pub source: String,

@@ -234,7 +234,12 @@ impl Model {
                 let tenants: BTreeSet<&String> = change.specs().into_iter().map(|spec| &spec.tenant).collect();
                 tenants.into_iter().try_for_each(|tenant| self.check_declarations(tenant, change, now, in_use))
             }
-            Change::RegisterImage { name, digest, size, .. } => self.check_image_space(name, digest, *size, now),
+            Change::RegisterImage { name, digest, manifests, size, .. } => self.check_image_space(
+                name,
+                manifests.with_digest(digest).map(|(_, digest)| digest).collect(),
+                *size,
+                now,
+            ),
             Change::StartOperation(start) => match &start.work {
                 Work::Transfer(Transfer { source: TransferSource::Upload(_), volumes, .. }) => {
                     volumes.iter().try_for_each(|(key, record)| {

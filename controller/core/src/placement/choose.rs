@@ -94,7 +94,7 @@ impl TopCandidates<'_> {
     /// For an app that wakes from zero, the image also outweighs any load short of overload, because requests wait for the download.
     fn prefer_node_with_image(&mut self) -> bool {
         let Some((skew, key, best)) = self.best else { return false };
-        let mut holders = self.view.state.images.holders(&self.request.spec.image_digest, best).peekable();
+        let mut holders = self.view.state.images.holders(self.request.spec.manifest_digests(), best).peekable();
         if holders.peek().is_none_or(|first| *first == best) {
             return false;
         }

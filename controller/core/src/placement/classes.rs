@@ -9,6 +9,7 @@ use crate::ids::{AppId, NodeId};
 use crate::state::candidate_tree::{EXCLUDED, Key};
 use crate::state::classes::{ClassCache, ClassEntry, ClassKey, EquivalenceClass};
 use crate::state::node::{Liveness, NodeStatus};
+use bellows_types::Architecture;
 use bellows_types::app::AppSpec;
 use bellows_types::units::Resources;
 
@@ -35,6 +36,7 @@ pub fn take_class<'a>(
         app: own.then_some(app),
         volume_node: view.model.volume_node(spec),
         capabilities: spec.agent_capabilities().collect(),
+        architectures: Architecture::ALL.map(|architecture| spec.runs_on(architecture)),
     };
     let class = cache.take(&key);
     let leaving = view.state.apps.get(&app).map(|status| status.leaving_per_node.clone()).unwrap_or_default();

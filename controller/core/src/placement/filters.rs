@@ -74,6 +74,9 @@ fn unable(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Option<Filter
     let status =
         view.state.node(node).filter(|status| status.liveness == Liveness::Up && status.live_session().is_some());
     let Some(status) = status else { return Some(Filter::NotUp) };
+    if !spec.runs_on(status.facts.architecture) {
+        return Some(Filter::Architecture(status.facts.architecture));
+    }
     if !spec.agent_capabilities().all(|name| status.facts.has(name)) {
         return Some(Filter::OldAgent);
     }

@@ -9,6 +9,7 @@ use crate::ids::AppId;
 use crate::model::Revision;
 use crate::state::classes::{ClassCache, EquivalenceClass};
 use crate::state::rejections::{Filter, RejectedNodes, Rejections};
+use bellows_types::Architecture;
 use bellows_types::app::{AppSpec, Constraint, ConstraintOperator};
 use bellows_types::reason::count;
 
@@ -144,6 +145,9 @@ impl RejectedNodes {
         let label = spec.spread.as_ref().map_or("", |spread| &spread.by);
         match filter {
             Filter::NoVolume => "without the app's volumes".to_owned(),
+            Filter::Architecture(architecture) => {
+                format!("with the architecture {architecture}, which image {} lacks", spec.image)
+            }
             Filter::OldAgent => format!(
                 "with an agent that is too old for {}",
                 spec.agent_capabilities().collect::<Vec<_>>().join(", ")
@@ -177,6 +181,10 @@ impl RejectedNodes {
         let others = if self.count > 1 { ", and the same for the others" } else { "" };
         match filter {
             Filter::NoVolume => "`bellows volume move` moves them while their node runs".to_owned(),
+            Filter::Architecture(architecture) => format!(
+                "provide the image for linux/{architecture} too, and run `bellows apply` with `--pull` or `--build`; or add an {} node",
+                Architecture::list(spec.image_manifests.architectures())
+            ),
             Filter::OldAgent => format!("upgrade the agent of {first}{others}"),
             Filter::DiskFull => format!("free space on the disk of the agent's state folder on {first}{others}"),
             Filter::Cordoned => format!("run `bellows uncordon {first}`{others}"),
@@ -253,6 +261,7 @@ fn constraint_remedy(constraint: &Constraint) -> String {
 fn short_remedy(filter: Filter, is_memory_measured: bool) -> &'static str {
     match filter {
         Filter::NoVolume => "Check the node that `bellows volume ls` shows",
+        Filter::Architecture(_) => "Provide the image for that architecture too, or add a node of the image's",
         Filter::OldAgent => "Upgrade the agents",
         Filter::DiskFull => "Free disk space there, for example with `bellows image prune`",
         Filter::Cordoned | Filter::Draining => "Run `bellows uncordon NODE`",

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use bellows_types::Architecture;
 use bellows_types::{AppSpec, Resources};
 
 use super::filters::out_of_service;
@@ -34,6 +35,7 @@ pub fn beside_predecessor<'a>(view: &ClusterView<'_>, app: AppId, mut spec: Cow<
 }
 
 enum Obstacle {
+    Architecture(Architecture),
     Constraints,
     OldAgent,
     DiskFull,
@@ -45,6 +47,7 @@ fn find_obstacle(view: &ClusterView<'_>, app: AppId) -> Option<(NodeId, Obstacle
     let spec = &view.model.apps.get(&app)?.current.spec;
     match out_of_service(view, home, spec) {
         Some(Filter::Constraint(_)) => Some((home, Obstacle::Constraints)),
+        Some(Filter::Architecture(architecture)) => Some((home, Obstacle::Architecture(architecture))),
         Some(Filter::OldAgent) => Some((home, Obstacle::OldAgent)),
         Some(Filter::DiskFull) => Some((home, Obstacle::DiskFull)),
         _ => (!can_grow_to(view, app, home, spec.resources)).then_some((home, Obstacle::NoRoom)),
@@ -63,6 +66,9 @@ pub fn obstacle(view: &ClusterView<'_>, app: AppId) -> Option<String> {
     let name = view.node_name(home);
     let problem = match obstacle {
         Obstacle::Constraints => "does not meet its `constraints`. Change them".to_owned(),
+        Obstacle::Architecture(architecture) => {
+            format!("is {architecture}, which image {} lacks. Provide the image for it", newest.spec.image)
+        }
         Obstacle::OldAgent => "has an agent that is too old for it. Upgrade that".to_owned(),
         Obstacle::DiskFull => "has a full disk. Free space there".to_owned(),
         Obstacle::NoRoom => {

@@ -79,7 +79,7 @@ fn may_order(view: &ClusterView<'_>, granted: &GrantedAllowance) -> bool {
         status.is_overloaded(status.load()) || status.distrust() > 0 || view.state.pools.unneeded.contains_key(&node);
     let is_good_node = spec.spread.is_none() && !is_avoided;
     // The agent waits for the image, and a node that has it is faster.
-    let image_holder = view.state.images.holders(&spec.image_digest, node).next();
+    let image_holder = view.state.images.holders(spec.manifest_digests(), node).next();
     (is_good_node || holds_requests(view, granted))
         && allowance.id.fence == view.state.fence
         && allowance.revision == declared.serving().number

@@ -98,7 +98,8 @@ fn failed_start(view: &ClusterView<'_>, declared: &App, good: &Revision, status:
     }
     // Without a volume, no node can be asked in advance whether the revision fits.
     let (old, new) = (&good.spec, &declared.current.spec);
-    let asks_more = !new.resources.fits(&old.resources) || new.constraints != old.constraints;
+    let loses_architecture = old.image_manifests.architectures().any(|architecture| !new.runs_on(architecture));
+    let asks_more = !new.resources.fits(&old.resources) || new.constraints != old.constraints || loses_architecture;
     let is_capacity_coming =
         status.counts.alive() > 0 || view.state.bookings.has_app(declared.id) || !view.state.pools.pools.is_empty();
     let unplaced = status.unplaced.as_ref().filter(|unplaced| view.now >= unplaced.since + LATE_AFTER)?;

@@ -36,7 +36,9 @@ pub fn plan(ctx: &mut LeaderContext<'_>) {
     let mut wanted: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
     for app in ctx.model.apps.values() {
         for node in nodes_for(&ctx.view(), app) {
-            wanted.entry(node).or_default().insert(app.serving().spec.image_digest.clone());
+            let manifest =
+                ctx.state.node(node).and_then(|status| app.serving().spec.manifest_for(status.facts.architecture));
+            wanted.entry(node).or_default().extend(manifest.map(str::to_owned));
         }
     }
     for (node, status) in &mut ctx.state.images.nodes {
@@ -66,7 +68,7 @@ pub fn nodes_for(view: &ClusterView<'_>, app: &App) -> BTreeSet<NodeId> {
         out_of_service(view, *node, spec).is_none()
             && view.state.node(*node).is_some_and(|status| spec.resources.fits(&status.facts.capacity))
     };
-    let mut candidates = images.holders(&spec.image_digest, first).chain(others).filter(can_run);
+    let mut candidates = images.holders(spec.manifest_digests(), first).chain(others).filter(can_run);
     while chosen.len() < NODES_PER_APP
         && let Some(node) = candidates.next()
     {

@@ -98,7 +98,7 @@ impl<'a> RemainingNodes<'a> {
     fn strays_within_headroom(&mut self, closed: usize, placed: &[PackedReplica]) -> Option<Vec<Resources>> {
         let (view, mut strays) = (self.packing.view, self.strays.clone());
         for (PoolStatus { spec, .. }, more) in view.state.pools.pools.iter().zip(&mut strays) {
-            let is_own = |at: usize| spec.has_labels(self.packing.bins[at].labels);
+            let is_own = |at: usize| self.packing.bins[at].is_like(spec);
             let is_suited =
                 |one: &&PackedReplica| view.model.apps.get(&one.app).is_some_and(|app| spec.suits(&app.serving().spec));
             placed.iter().filter(is_suited).filter(|one| !is_own(one.bin)).for_each(|one| *more += one.size);

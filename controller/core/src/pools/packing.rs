@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::{Spread, WhenFull};
 use bellows_types::pool::{PoolHeadroom, PoolSpec};
-use bellows_types::{AppId, AppSpec, Bytes, CpuMilli, NodeId, Resources};
+use bellows_types::{AppId, AppSpec, Architecture, Bytes, CpuMilli, NodeId, Resources};
 
 use super::servers::{ObservedServer, PoolServerState};
 use crate::context::ClusterView;
+use crate::input::NodeFacts;
 use crate::model::command::NodeState;
 use crate::state::node::Liveness;
 
@@ -22,6 +23,7 @@ pub(super) struct Bin<'a> {
     /// `None` for a server that has not connected.
     pub node: Option<NodeId>,
     pub labels: &'a NodeLabels,
+    pub architecture: Architecture,
     pub capacity: Resources,
     pub free: Resources,
     /// A closed one is treated as if it did not exist.
@@ -57,12 +59,23 @@ pub(super) struct PackedReplica {
 }
 
 impl<'a> Bin<'a> {
-    pub fn empty(labels: &'a NodeLabels, capacity: Resources) -> Self {
-        Self { node: None, labels, capacity, free: capacity, is_open: true, received: 0 }
+    fn empty(labels: &'a NodeLabels, architecture: Architecture, capacity: Resources) -> Self {
+        Self { node: None, labels, architecture, capacity, free: capacity, is_open: true, received: 0 }
     }
 
+    /// Returns an empty server as the pool promises it.
     pub fn of_pool(spec: &'a PoolSpec) -> Self {
-        Self::empty(&spec.labels, spec.size)
+        Self::empty(&spec.labels, spec.architecture, spec.size)
+    }
+
+    /// Returns an empty server as an agent has reported it.
+    pub fn of_facts(facts: &'a NodeFacts) -> Self {
+        Self::empty(&facts.labels, facts.architecture, facts.capacity)
+    }
+
+    /// Returns whether its free capacity counts for the pool's headroom.
+    pub fn is_like(&self, pool: &PoolSpec) -> bool {
+        pool.shares_headroom(self.labels, self.architecture)
     }
 }
 
@@ -79,9 +92,8 @@ impl<'a> Packing<'a> {
             let is_active = view.model.nodes.get(&node).is_some_and(|declared| declared.state == NodeState::Active);
             // A proposed step opens a draining node, or closes an active one.
             let is_open = is_active != changing.contains(&node);
-            let (labels, capacity) = (&status.facts.labels, status.facts.capacity);
             if is_open {
-                bins.push(Bin { node: Some(node), labels, capacity, free: status.free(), is_open, received: 0 });
+                bins.push(Bin { node: Some(node), free: status.free(), ..Bin::of_facts(&status.facts) });
             }
         }
         // Empty servers come last, as they did in the plan that ordered them.
@@ -172,6 +184,7 @@ impl<'a> Packing<'a> {
         let status = bin.node.and_then(|node| self.view.state.node(node));
         bin.is_open
             && spec.accepts_labels(bin.labels)
+            && spec.runs_on(bin.architecture)
             && status.is_none_or(|status| {
                 !status.facts.is_disk_full && spec.agent_capabilities().all(|name| status.facts.has(name))
             })
@@ -230,7 +243,7 @@ impl<'a> Packing<'a> {
             return Resources::default();
         }
         self.checks += self.bins.len();
-        let bins = self.bins.iter().filter(|bin| bin.is_open && spec.has_labels(bin.labels));
+        let bins = self.bins.iter().filter(|bin| bin.is_open && bin.is_like(spec));
         let bins = bins.filter(|bin| !bin.node.is_some_and(|node| self.view.is_disk_full(node)));
         let (capacity, free) = bins.fold(Default::default(), |(capacity, free): (Resources, Resources), bin| {
             (capacity + bin.capacity, free + bin.free)

@@ -44,7 +44,7 @@ pub(super) fn try_replacing<'a>(
     let view = remaining.packing.view;
     let delivered = |pool: &usize| {
         let latest = cheaper[*pool].status.recent_server(view.now);
-        latest.map_or(Bin::of_pool(spec(pool)), |server| Bin::empty(&server.facts.labels, server.facts.capacity))
+        latest.map_or(Bin::of_pool(spec(pool)), |server| Bin::of_facts(&server.facts))
     };
     let chosen = choices
         .into_iter()

@@ -216,10 +216,10 @@ impl<'a> ServerPlan<'a> {
     /// Returns whether a pool's servers may be added for the headroom of `owner`.
     fn gives_headroom(&self, pool: usize, owner: usize) -> bool {
         let (status, owner_spec) = (self.supplies[pool].status, self.spec(owner));
-        let delivered = status.recent_server(self.packing.view.now).map(|server| &server.facts.labels);
+        let delivered = status.recent_server(self.packing.view.now).map(|server| Bin::of_facts(&server.facts));
         (self.is_by_cost || pool == owner)
-            && owner_spec.has_labels(&status.spec.labels)
-            && delivered.is_none_or(|labels| owner_spec.has_labels(labels))
+            && Bin::of_pool(&status.spec).is_like(owner_spec)
+            && delivered.is_none_or(|server| server.is_like(owner_spec))
     }
 
     fn missing_headroom(&mut self) -> Vec<Resources> {

@@ -48,7 +48,7 @@ impl<'a> PoolSupply<'a> {
         // Its replicas count as unplaced, or have their replacements.
         let bin = |one: &'a ObservedServer<'a>| {
             let facts = &view.state.node(one.node?).filter(|status| !status.facts.is_disk_full)?.facts;
-            Some((one.key, Bin { node: one.node, ..Bin::empty(&facts.labels, facts.capacity) }))
+            Some((one.key, Bin { node: one.node, ..Bin::of_facts(facts) }))
         };
         let below_max = (status.spec.max as usize).saturating_sub(count(&|one| one.may_exist));
         let calls = count(&|one| {
@@ -114,6 +114,9 @@ impl<'a> PoolSupply<'a> {
     /// Returns why no server of this pool can run the app.
     pub fn mismatch(&self, view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
         let pool = &self.status.spec;
+        if !spec.runs_on(pool.architecture) {
+            return Some(format!("pool {} is {}, which image {} lacks", pool.name, pool.architecture, spec.image));
+        }
         if !pool.suits(spec) {
             let what =
                 if spec.accepts_labels(&pool.labels) { "are too small" } else { "do not meet the `constraints`" };
@@ -122,10 +125,11 @@ impl<'a> PoolSupply<'a> {
         let DeliveredServer { key, facts, .. } = self.status.recent_server(view.now)?;
         let suits = spec.resources.fits(&facts.capacity)
             && spec.accepts_labels(&facts.labels)
+            && spec.runs_on(facts.architecture)
             && spec.agent_capabilities().all(|name| facts.has(name));
         (!suits).then(|| {
             format!(
-                "server {key} lacked the size, labels or version that pool {} promises; correct its provider. The pool tries again after an hour", pool.name
+                "server {key} lacked the size, labels, architecture or version that pool {} promises; correct its provider. The pool tries again after an hour", pool.name
             )
         })
     }

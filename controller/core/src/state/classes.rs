@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::candidate_tree::{CandidateTree, EXCLUDED, Key};
 use super::rejections::Rejections;
 use crate::ids::{AppId, NodeId};
+use bellows_types::Architecture;
 use bellows_types::app::{AppSpec, Constraint};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Resources;
@@ -23,6 +24,8 @@ pub struct ClassKey {
     pub volume_node: Option<NodeId>,
     /// That agents need for the spec.
     pub capabilities: Vec<&'static str>,
+    /// Which of them the image has.
+    pub architectures: [bool; Architecture::ALL.len()],
 }
 
 impl ClassKey {

@@ -1,8 +1,9 @@
 //! Which nodes have which images.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 
-use bellows_types::Timestamp;
+use bellows_types::{AppSpec, Timestamp};
 use serde::Serialize;
 
 use crate::ids::{NodeId, SessionId};
@@ -43,16 +44,21 @@ impl ImageLocations {
         Some(status)
     }
 
-    /// Returns the nodes that have an image unpacked, from `first` on and then those before it.
-    pub fn holders(&self, digest: &str, first: NodeId) -> impl Iterator<Item = NodeId> {
-        self.holders
-            .get(digest)
-            .into_iter()
-            .flat_map(move |nodes| nodes.range(first..).chain(nodes.range(..first)))
-            .copied()
+    /// Returns the nodes that have one of an image's manifests unpacked: `first` if it is one of them, those after it, and those before it.
+    pub fn holders<'a>(
+        &'a self,
+        digests: impl Iterator<Item = &'a str> + Clone,
+        first: NodeId,
+    ) -> impl Iterator<Item = NodeId> {
+        let sets = digests.filter_map(|digest| self.holders.get(digest));
+        let own = sets.clone().any(|nodes| nodes.contains(&first)).then_some(first);
+        let others = sets.flat_map(move |nodes| nodes.range((Excluded(first), Unbounded)).chain(nodes.range(..first)));
+        own.into_iter().chain(others.copied())
     }
 
-    pub fn pull(&self, node: NodeId, digest: &str) -> Option<&String> {
-        self.nodes.get(&node)?.report.pulls.get(digest)
+    /// Returns the progress or the error of a node's pull of the app's image.
+    pub fn pull(&self, node: NodeId, spec: &AppSpec) -> Option<&String> {
+        let pulls = &self.nodes.get(&node)?.report.pulls;
+        spec.manifest_digests().find_map(|digest| pulls.get(digest))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bellows_types::Architecture;
 use bellows_types::units::Resources;
 use serde::Serialize;
 
@@ -15,6 +16,8 @@ pub enum Filter {
     Cordoned,
     Draining,
     NotUp,
+    /// The image has no manifest for this architecture, which is the node's.
+    Architecture(Architecture),
     /// Its agent would ignore a field of the spec.
     OldAgent,
     /// Index of the constraint that its labels do not meet.

@@ -199,6 +199,9 @@ fn difference(spec: &PoolSpec, DeliveredServer { key, facts, .. }: &DeliveredSer
     let (size, promised) = (facts.capacity, spec.size);
     let what = match size.cpu < promised.cpu || size.memory.0 < promised.memory.0 - promised.memory.0 / 20 {
         true => format!("has only {} CPU and {} of memory", size.cpu, size.memory),
+        false if facts.architecture != spec.architecture => {
+            format!("is {}, but the pool's `architecture` is {}", facts.architecture, spec.architecture)
+        }
         false => (!spec.has_labels(&facts.labels)).then(|| "lacks labels of the pool".to_owned())?,
     };
     Some(format!("server {key} {what}; correct the provider or the pool"))

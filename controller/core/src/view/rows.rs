@@ -134,6 +134,8 @@ pub struct NodeRow {
     pub labels: BTreeMap<String, String>,
     /// Of the agent.
     pub version: String,
+    /// None until it has reported to this leader.
+    pub architecture: Option<bellows_types::Architecture>,
     /// Empty if other nodes cannot reach it.
     pub link_address: String,
 }
@@ -301,6 +303,7 @@ impl<'a> View<'a> {
             replicas: u32::try_from(status.replicas.len()).unwrap_or(u32::MAX),
             labels: if status.ever_heard { status.facts.labels.clone() } else { declared.labels.clone() },
             version: status.facts.version.clone(),
+            architecture: status.ever_heard.then_some(status.facts.architecture),
             link_address: status.facts.ingress.clone(),
         })
     }

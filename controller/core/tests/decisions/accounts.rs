@@ -260,6 +260,7 @@ fn a_node_cannot_claim_a_replica_or_make_one_up() {
 fn an_image_that_was_pulled_before_the_accounts_is_only_for_the_tenants_that_run_it() {
     let mut cluster = with_users();
     let pull = |name: &str| Request::RegisterImage {
+        manifests: Default::default(),
         name: name.to_owned(),
         digest: "sha256:00".to_owned(),
         size: bellows_types::Bytes(1),

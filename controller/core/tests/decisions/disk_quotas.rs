@@ -48,6 +48,7 @@ fn sleeping(name: &str) -> AppSpec {
 
 fn image(key: &str, digest: &str, mebibytes: u64) -> Request {
     Request::RegisterImage {
+        manifests: Default::default(),
         name: key.to_owned(),
         digest: digest.to_owned(),
         size: size(mebibytes),

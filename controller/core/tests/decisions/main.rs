@@ -3,6 +3,7 @@
 mod abandoned_trials;
 mod account_updates;
 mod accounts;
+mod architectures;
 mod bookings;
 mod borrowed_cpu;
 mod busy_mark;

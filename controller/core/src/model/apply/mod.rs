@@ -22,6 +22,7 @@ use super::{App, IdempotentReply, ImageRecord, Model, RegistrySettings, SealedSe
 use crate::effect::{Event, EventKind};
 use crate::ids::{AppId, LogIndex, NodeId};
 use crate::limits::{MAX_IDEMPOTENCY_KEYS, MAX_RECORDED_TERMINATIONS, MAX_REMEMBERED_APP_OUTCOMES};
+use bellows_types::ImageManifests;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 
@@ -142,7 +143,9 @@ impl Application<'_> {
             Change::RecordGood { app, revision } => self.record_good(*app, *revision),
             Change::SetRollout { app, revision, phase } => self.set_rollout(*app, *revision, phase),
             Change::RollBack { app, revision } => self.roll_back(*app, *revision)?,
-            Change::RegisterImage { name, digest, size, source } => self.register_image(name, digest, *size, source),
+            Change::RegisterImage { name, digest, manifests, size, source } => {
+                self.register_image(name, (digest, manifests), *size, source)
+            }
             Change::SetRegistry { host, settings } => self.set_registry(host, settings),
             Change::CreateToken { hash, expires } => self.add_join_token(hash, *expires),
             Change::Access(change) => return self.change_access(change),
@@ -206,8 +209,20 @@ impl Application<'_> {
         }
     }
 
-    fn register_image(&mut self, name: &str, digest: &str, size: bellows_types::Bytes, source: &str) {
-        let image = ImageRecord { digest: digest.to_owned(), size, source: source.to_owned(), at: self.command.at };
+    fn register_image(
+        &mut self,
+        name: &str,
+        (digest, manifests): (&str, &ImageManifests),
+        size: bellows_types::Bytes,
+        source: &str,
+    ) {
+        let image = ImageRecord {
+            digest: digest.to_owned(),
+            manifests: manifests.clone(),
+            size,
+            source: source.to_owned(),
+            at: self.command.at,
+        };
         let text = format!("image {name} stored as {}", image.digest);
         self.isolate_owner(name);
         self.model.images.insert(name.to_owned(), image);

@@ -94,7 +94,10 @@ impl Projection<'_> {
     /// The pool would order another server for such a move.
     fn would_use_headroom(&self, from: NodeId, to: NodeId) -> bool {
         let counts_for = |pool: &PoolSpec, node| {
-            self.view.state.node(node).is_some_and(|status| pool.has_labels(&status.facts.labels))
+            self.view
+                .state
+                .node(node)
+                .is_some_and(|status| pool.shares_headroom(&status.facts.labels, status.facts.architecture))
         };
         let mut pools = self.view.state.pools.pools.iter().map(|pool| &pool.spec);
         pools.any(|pool| pool.headroom != PoolHeadroom::None && counts_for(pool, to) && !counts_for(pool, from))

@@ -423,22 +423,20 @@ impl TestCluster {
     }
 
     pub fn join(&mut self, name: &str, capacity: Resources, labels: BTreeMap<String, String>) -> NodeId {
+        self.join_as(name, NodeFacts { capacity, labels, ..NodeFacts::default() })
+    }
+
+    /// Fills in the facts that all test agents share.
+    pub fn join_as(&mut self, name: &str, facts: NodeFacts) -> NodeId {
         let machine = format!("machine-{name}");
-        let request = Request::Join { name: name.to_owned(), machine: machine.clone(), labels: labels.clone() };
+        let request = Request::Join { name: name.to_owned(), machine: machine.clone(), labels: facts.labels.clone() };
         let node = match self.request(request) {
             Some(Outcome::Node { node }) => node,
             other => panic!("{name} could not join: {other:?}"),
         };
         let (boot, version, ingress) = ("boot-1".to_owned(), "test".to_owned(), format!("{name}:7071"));
-        let facts = NodeFacts {
-            boot,
-            capacity,
-            labels,
-            version,
-            ingress,
-            capabilities: bellows_types::capability::all().into(),
-            ..NodeFacts::default()
-        };
+        let facts =
+            NodeFacts { boot, version, ingress, capabilities: bellows_types::capability::all().into(), ..facts };
         let (name, start_takes) = (name.to_owned(), Millis(200));
         let agent = FakeAgent { name, machine, instance: 1, facts, start_takes, ..FakeAgent::default() };
         self.agents.insert(node, agent);

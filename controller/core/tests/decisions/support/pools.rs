@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
-use bellows_core::input::Input;
+use bellows_core::input::{Input, NodeFacts};
 use bellows_core::task::{ProviderCall, Task, TaskResult};
 use bellows_types::pool::PoolSpec;
 use bellows_types::{AppSpec, Millis};
@@ -100,7 +100,7 @@ impl PoolCluster {
         self.cluster.join(key, pool().size, pool().labels)
     }
 
-    /// Runs the cluster. Each server joins a second after its creation, with the size and labels of its pool.
+    /// Runs the cluster. Each server joins a second after its creation, as its pool has promised.
     pub fn run_with_boots(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.run(1);
@@ -108,7 +108,8 @@ impl PoolCluster {
             for key in self.listed.iter().filter(|key| !has_joined(key)).cloned().collect::<Vec<_>>() {
                 let pools = &self.cluster.core.config().pools;
                 let pool = pools.iter().find(|pool| pool.is_key(&key)).expect("a pool has created it").clone();
-                self.cluster.join(&key, pool.size, pool.labels);
+                let PoolSpec { size: capacity, labels, architecture, .. } = pool;
+                self.cluster.join_as(&key, NodeFacts { capacity, labels, architecture, ..NodeFacts::default() });
             }
         }
     }
