@@ -17,7 +17,7 @@ use super::program::Program;
 pub(super) use super::program::{feed_input, forward_output};
 use super::{CallServer, Caller, CallerDisconnected};
 use crate::event::ReplicaStatus;
-use crate::images::ImageError;
+use crate::images::{ImageError, own_manifest};
 use crate::replicas::containers::container_id;
 use crate::replicas::launch::container_spec;
 use crate::wire::convert;
@@ -114,7 +114,7 @@ impl CallServer {
         let (images, node, mounts) = (self.images.clone(), self.node.clone(), self.mounts.clone());
         let build = move || {
             let failed = |source| ExecError::Image { replica: id, source: Box::new(source) };
-            let image = images.ready(&app.image_digest).map_err(failed)?;
+            let image = images.ready(own_manifest(&app)).map_err(failed)?;
             let mut spec =
                 container_spec(container_id(id, replica.attempt), id, &node, &app, &image).map_err(failed)?;
             mounts.add_variables(&app, &mut spec).map_err(ExecError::Rejected)?;

@@ -230,6 +230,7 @@ impl Driver {
             session: session.0,
             boot: self.info.boot.clone(),
             capacity: Some(self.info.capacity.into()),
+            architecture: bellows_types::Architecture::CURRENT.to_string(),
             labels: self.info.labels.clone().into_iter().collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             inventory: reports(inventory),

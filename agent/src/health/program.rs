@@ -12,6 +12,7 @@ use bellows_types::error_chain;
 
 use super::{CheckError, HealthChecker};
 use crate::calls::{AsyncPipe, registered};
+use crate::images::own_manifest;
 use crate::replicas::containers::container_id;
 use crate::replicas::launch::container_spec;
 
@@ -32,7 +33,7 @@ impl HealthChecker {
         let (images, containers) = (self.images.clone(), self.containers.clone());
         let (node, app, mounts) = (self.node.clone(), app.clone(), self.mounts.clone());
         let start = move || {
-            let image = images.ready(&app.image_digest).map_err(|error| CheckError::NotRun(error_chain(&error)))?;
+            let image = images.ready(own_manifest(&app)).map_err(|error| CheckError::NotRun(error_chain(&error)))?;
             let mut spec = container_spec(container_id(replica, attempt), replica, &node, &app, &image)
                 .map_err(|error| CheckError::NotRun(error_chain(&error)))?;
             spec.args = command;

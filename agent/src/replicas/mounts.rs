@@ -20,7 +20,7 @@ use bellows_types::error_chain;
 use nix::sys::signal::Signal;
 
 use super::containers::{ContainerRuntime, container_id};
-use crate::images::Images;
+use crate::images::{Images, own_manifest};
 use crate::leader::secrets::SecretCache;
 use crate::volumes::VolumeStore;
 
@@ -128,7 +128,7 @@ impl ReplicaMounts {
             let file = MountedFile {
                 content,
                 mode: secret.mode,
-                owner: owner(app, &*self.images.ready(&app.image_digest)?, &secret.owner)?,
+                owner: owner(app, &*self.images.ready(own_manifest(app))?, &secret.owner)?,
             };
             if self.containers.replace_secret(id, (Path::new(SECRETS_FOLDER), &secret.file), &file)?
                 && secret.signal != "none"

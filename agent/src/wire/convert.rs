@@ -59,7 +59,7 @@ pub(crate) fn specs(specs: Vec<wire::Spec>) -> Result<Vec<(SpecDigest, types::Ap
 /// Extracts what the agent's decisions need; the whole spec is kept for the launch.
 pub(crate) fn run_spec(spec: &types::AppSpec) -> RunSpec {
     RunSpec {
-        image: spec.image_digest.clone(),
+        image: crate::images::own_manifest(spec).to_owned(),
         resources: spec.resources.into(),
         ready_port: spec.ports.first().and_then(|port| u16::try_from(port.port).ok()),
         stop_grace: Millis(spec.stop_grace_ms),

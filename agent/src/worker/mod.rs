@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use crate::app_logs::{AppLogs, LoggedAttempt};
 use crate::event::{DriverEvent, FreezeReply};
 use crate::failure_signal::FailureSignal;
-use crate::images::Images;
+use crate::images::{Images, own_manifest};
 use crate::node::limits;
 use crate::replicas::containers::{ContainerRuntime, container_id};
 use crate::replicas::exit_watcher::ExitWatcher;
@@ -139,7 +139,7 @@ impl Worker {
         spec: &AppSpec,
         oom_score: i16,
     ) -> Result<RunningContainer, LaunchFailure> {
-        let image = self.images.ready(&spec.image_digest).map_err(|error| failure::of_image(&error))?;
+        let image = self.images.ready(own_manifest(spec)).map_err(|error| failure::of_image(&error))?;
         let container = container_spec(container_id(replica, attempt), replica, &self.node, spec, &image);
         let mut container = container.map_err(|error| failure::of_image(&error))?;
         let _volumes = self.mounts.add_all(replica, spec, &image, &mut container).map_err(LaunchFailure::Transient)?;
@@ -176,7 +176,7 @@ impl Worker {
     }
 
     fn stop(&self, replica: ReplicaId, attempt: u32, spec: Option<&AppSpec>) {
-        let image = spec.and_then(|spec| self.images.ready(&spec.image_digest).ok());
+        let image = spec.and_then(|spec| self.images.ready(own_manifest(spec)).ok());
         let signal = crate::replicas::launch::stop_signal(spec, image.and_then(|image| image.config.stop_signal));
         let id = container_id(replica, attempt);
         let sent = self.containers.signal(&id, signal);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bellows_registry::blocking;
+use bellows_types::Architecture;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Mutex;
 
@@ -20,15 +21,15 @@ const ELF_HEADER_BYTES: usize = 64;
 pub(super) struct ServerArchitecture {
     /// As in OCI images.
     pub(super) name: &'static str,
-    /// As `uname -m` prints it, and as Rust names it.
+    /// As `uname -m` prints it.
     pub(super) machine: &'static str,
     /// `e_machine` in an ELF header.
     elf_machine: u16,
 }
 
 const ARCHITECTURES: [ServerArchitecture; 2] = [
-    ServerArchitecture { name: "amd64", machine: "x86_64", elf_machine: 62 },
-    ServerArchitecture { name: "arm64", machine: "aarch64", elf_machine: 183 },
+    ServerArchitecture { name: Architecture::Amd64.name(), machine: "x86_64", elf_machine: 62 },
+    ServerArchitecture { name: Architecture::Arm64.name(), machine: "aarch64", elf_machine: 183 },
 ];
 
 /// An open file, so that a download is not disturbed when the path is replaced.
@@ -76,7 +77,7 @@ impl NodeExecutables {
 
 fn offer(folder: &Path, architecture: ServerArchitecture, known: &[ExecutableOffer]) -> ExecutableOffer {
     let name = architecture.name;
-    let is_own = architecture.machine == std::env::consts::ARCH;
+    let is_own = name == Architecture::CURRENT.name();
     let path = if is_own { PathBuf::from(OWN_EXECUTABLE) } else { folder.join(format!("bellows-{name}")) };
     let before = known.iter().find(|offer| offer.architecture.name == name);
     let executable = open(&path, architecture, before.and_then(|offer| offer.executable.as_ref().ok()));

@@ -2,7 +2,7 @@ use bellows_core::input::NodeFacts;
 use bellows_proto::node as proto;
 use bellows_types::units::Resources;
 use bellows_types::wire::{InvalidField, check_count, check_text, convert_all, convert_each, convert_required};
-use bellows_types::{AppSpec, ReplicaReport, SpecDigest, capability, version};
+use bellows_types::{AppSpec, Architecture, ReplicaReport, SpecDigest, capability, version};
 
 use super::node_ports::ports_from_wire;
 use super::{Result, check_labels};
@@ -37,6 +37,10 @@ impl TryFrom<proto::Hello> for AgentHello {
             proven_apps: None, // set by the session, which checks the proofs
             is_disk_full: hello.disk_full,
             capacity: capacity_from_wire(hello.capacity)?,
+            architecture: match hello.architecture.as_str() {
+                "" => Architecture::default(),
+                name => name.parse().map_err(|problem| InvalidField::new("architecture", problem))?,
+            },
             labels: hello.labels,
             version: version::of_peer(&hello.version, &capabilities).to_owned(),
             ingress: hello.ingress_address,

@@ -25,7 +25,7 @@ use super::declarations::{
     declaration_from_log, unknown_node_from_log, unknown_node_to_log,
 };
 use super::group::{group_from_log, group_to_log};
-use super::images::{registry_from_log, registry_to_log};
+use super::images::{register_image_from_log, register_image_to_log, registry_from_log, registry_to_log};
 use super::memory::{peaks_from_log, peaks_to_log};
 use super::mounts::{
     file_from_log, file_to_log, successors_from_log, successors_to_log, volume_from_log, volume_to_log,
@@ -79,7 +79,9 @@ fn change_to_log(change: &Change) -> wire::command::Change {
             Wire::SetShutdown(wire::SetShutdown { node: node.0, at_unix_ms: at.map(|at| at.0) })
         }
         Change::RemoveNode { node } => Wire::RemoveNode(wire::RemoveNode { node: node.0 }),
-        Change::RegisterImage { name, digest, size, source } => register_image_to_log(name, digest, *size, source),
+        Change::RegisterImage { name, digest, manifests, size, source } => {
+            register_image_to_log(name, (digest, manifests), *size, source)
+        }
         Change::RemoveImage { name } => Wire::RemoveImage(wire::RemoveImage { name: name.clone() }),
         Change::CreateToken { hash, expires } => {
             Wire::CreateToken(wire::CreateToken { hash: hash.clone(), expires_unix_ms: expires.0 })
@@ -186,12 +188,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         }
         Wire::SetShutdown(set) => Change::SetShutdown { node: NodeId(set.node), at: set.at_unix_ms.map(Timestamp) },
         Wire::RemoveNode(remove) => Change::RemoveNode { node: NodeId(remove.node) },
-        Wire::RegisterImage(image) => Change::RegisterImage {
-            name: image.name,
-            digest: image.digest,
-            size: Bytes(image.size_bytes),
-            source: image.source,
-        },
+        Wire::RegisterImage(image) => register_image_from_log(image)?,
         Wire::RemoveImage(image) => Change::RemoveImage { name: image.name },
         Wire::CreateToken(token) => Change::CreateToken { hash: token.hash, expires: Timestamp(token.expires_unix_ms) },
         Wire::SetRegistry(registry) => {
@@ -244,11 +241,6 @@ fn wanted_to_log(wanted: &BTreeMap<AppId, Decision>) -> wire::RecordWanted {
 
 fn wanted_from_log(wire::RecordWanted { wanted, mut decided }: wire::RecordWanted) -> BTreeMap<AppId, Decision> {
     wanted.into_iter().map(|(app, replicas)| (AppId(app), decision_from_log(replicas, decided.remove(&app)))).collect()
-}
-
-fn register_image_to_log(name: &str, digest: &str, size: Bytes, source: &str) -> wire::command::Change {
-    let (name, digest, source) = (name.to_owned(), digest.to_owned(), source.to_owned());
-    wire::command::Change::RegisterImage(wire::RegisterImage { name, digest, size_bytes: size.0, source })
 }
 
 fn record_volume_to_log(

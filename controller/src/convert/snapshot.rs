@@ -47,6 +47,7 @@ fn format(model: &Model) -> u32 {
         || model.keys.iter().any(|reply| matches!(reply.change, Change::SetRollout { .. }))
         || model.access.revocations.version > 0
         || model.access.awaits_revocations
+        || model.images.values().any(|image| !image.manifests.is_only_amd64())
         || model.last_backup.is_some()
         || !model.successors.is_empty()
         || model.nodes.values().any(|node| node.shutdown.is_some())
@@ -158,7 +159,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         apps: apps.into_iter().map(|app| (app.id, app)).collect(),
         node_names: nodes.values().map(|node| (node.name.clone(), node.id)).collect(),
         nodes,
-        images: snapshot.images.into_iter().map(image_from_log).collect::<BTreeMap<_, _>>(),
+        images: convert_each("images", snapshot.images, image_from_log)?.into_iter().collect(),
         tokens: snapshot.tokens.into_iter().map(|token| (token.hash, Timestamp(token.expires_unix_ms))).collect(),
         removed: snapshot.removed_nodes.into_iter().map(removed_from_log).collect(),
         ended: convert_each("ended", snapshot.ended, terminated_from_log)?,
@@ -328,15 +329,17 @@ fn image_to_log(name: &str, image: &ImageRecord) -> wire::Image {
     wire::Image {
         name: name.to_owned(),
         digest: image.digest.clone(),
+        manifests: image.manifests.to_wire(),
         size_bytes: image.size.0,
         at_unix_ms: image.at.0,
         source: image.source.clone(),
     }
 }
 
-fn image_from_log(image: wire::Image) -> (String, ImageRecord) {
+fn image_from_log(image: wire::Image) -> Result<(String, ImageRecord)> {
     let (size, at) = (Bytes(image.size_bytes), Timestamp(image.at_unix_ms));
-    (image.name, ImageRecord { digest: image.digest, size, at, source: image.source })
+    let manifests = bellows_types::ImageManifests::from_wire("manifests", image.manifests)?;
+    Ok((image.name, ImageRecord { digest: image.digest, manifests, size, at, source: image.source }))
 }
 
 fn token_to_log(hash: &str, expires: Timestamp) -> wire::Token {

@@ -206,6 +206,7 @@ fn node_to_wire(view: View<'_>, row: NodeRow) -> wire::Node {
         replicas: row.replicas,
         labels: row.labels,
         version: row.version,
+        architecture: row.architecture.map(|architecture| architecture.to_string()).unwrap_or_default(),
     }
 }
 

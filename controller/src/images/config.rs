@@ -1,16 +1,27 @@
 //! Reads what apps can take from the config of an image.
 
 use bellows_core::input::{DataFolder, ImageFacts};
+use bellows_image::{Digest, Store};
 use bellows_proto::types::ImageVolumes;
-use bellows_types::Millis;
 use bellows_types::app::CheckTiming;
 use bellows_types::app::bounds::{self, Bounds};
 use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, SECRETS_FOLDER, VolumeMount, is_mount_path, is_within};
 use bellows_types::app::names::{dashed, shortened};
+use bellows_types::{Architecture, Millis};
 use serde_json::Value;
 
 /// As many as an app can mount.
 const MAX_FOLDERS: usize = 32;
+
+/// Returns the architecture in the config of a stored manifest. An image without a known one counts as amd64, and its node says why it
+/// cannot run.
+pub(super) fn read_architecture(store: &Store, manifest: &Digest) -> bellows_image::Result<Architecture> {
+    let read = |what, digest: &Digest| {
+        store.read_metadata(what, digest).map(|bytes| serde_json::from_slice::<Value>(&bytes).unwrap_or_default())
+    };
+    let config = read("manifest", manifest)?["config"]["digest"].as_str().unwrap_or_default().parse()?;
+    Ok(read("config", &config)?["architecture"].as_str().and_then(|name| name.parse().ok()).unwrap_or_default())
+}
 
 /// Ignores what is malformed, because the image may run nevertheless.
 pub(super) fn read_facts(config: &[u8]) -> ImageFacts {

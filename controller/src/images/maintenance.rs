@@ -11,7 +11,7 @@ use bellows_proto::node::{PruneCall, VerifyCall};
 use bellows_proto::operator::StoreReports;
 use bellows_proto::types::StoreReport;
 use bellows_types::image_name::short_name;
-use bellows_types::{Millis, NodeId};
+use bellows_types::{Architecture, Millis, NodeId};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tonic::Status;
@@ -52,10 +52,17 @@ impl ImageService {
             if round % RECHECK_ROUNDS == 0 {
                 complete.clear();
             }
-            let read = |core: &Core| (needed_images(core), core.model().images.clone(), core.model().group.version);
+            let reported = self.reported_architectures();
+            let read = move |core: &Core| {
+                let own = used_architectures(core);
+                let needed = images_to_store(core, if own.is_empty() { &reported } else { &own });
+                (needed, own, core.model().images.clone(), core.model().group.version)
+            };
             if self.peers.group().members.len() > 1
-                && let Ok((needed, names, version)) = self.driver.read(read).await
+                && let Ok((needed, architectures, names, version)) = self.driver.read(read).await
             {
+                self.peers
+                    .update_own(|own| own.architectures = architectures.iter().map(ToString::to_string).collect());
                 complete.retain(|image| needed.contains(image));
                 for image in &needed - &complete {
                     match self.copy_image(image).await {
@@ -65,20 +72,27 @@ impl ImageService {
                         }
                     }
                 }
-                let loaded =
-                    names.values().filter(|image| !image.is_pulled()).filter_map(|image| image.digest.parse().ok());
-                let missing = loaded.filter(|digest: &Digest| !complete.contains(digest)).count() as u32;
+                let is_complete =
+                    |digest: &str| digest.parse().map_or(true, |digest: Digest| complete.contains(&digest));
+                let loaded = names.values().filter(|image| !image.is_pulled());
+                let missing = loaded.filter(|image| !image.manifest_digests().all(is_complete)).count() as u32;
                 self.peers.update_own(|own| (own.missing_images, own.group_version) = (missing, version));
             }
         }
+    }
+
+    /// Returns the architectures that the leader has reported, because only the leader hears the nodes.
+    fn reported_architectures(&self) -> BTreeSet<Architecture> {
+        let names = self.peers.reachable().into_values().flat_map(|member| member.architectures);
+        names.filter_map(|name| name.parse().ok()).collect()
     }
 
     async fn complete_regularly(&self) {
         loop {
             tokio::time::sleep(HEAD_START_OF_NODES).await;
             // A driver that does not answer is asked again in the next round.
-            for image in self.driver.read(needed_images).await.ok().filter(|_| self.driver.leads()).unwrap_or_default()
-            {
+            let needed = self.driver.read(|core| images_to_store(core, &used_architectures(core))).await;
+            for image in needed.ok().filter(|_| self.driver.leads()).unwrap_or_default() {
                 if let Err(status) = self.complete(image).await {
                     tracing::warn!(%image, error = status.message(), "cannot store an image on the controller; retrying later");
                 }
@@ -144,12 +158,13 @@ impl ImageService {
             .map(|blob| format!("blob {blob} was damaged and is removed; a pulled image gets it again by itself"))
             .collect();
         for (name, image) in self.driver.read(|core| core.model().images.clone()).await? {
-            if !image.is_pulled()
-                && !self
-                    .on_disk(move |store| store.missing_blobs(&image.digest.parse()?))
-                    .await
-                    .is_ok_and(|missing| missing.is_empty())
-            {
+            let is_pulled = image.is_pulled();
+            let is_complete = move |store: &bellows_image::Store| {
+                let has_all =
+                    |digest: &str| Ok::<_, bellows_image::Error>(store.missing_blobs(&digest.parse()?)?.is_empty());
+                Ok(image.manifest_digests().all(|digest| has_all(digest).unwrap_or(false)))
+            };
+            if !is_pulled && !self.on_disk(is_complete).await? {
                 problems.push(format!("image {name} is incomplete; load it again with `bellows image load`"));
             }
         }
@@ -186,13 +201,25 @@ fn unused_names(core: &Core, is_old: impl Fn(bellows_types::Timestamp) -> bool) 
         model.apps.values().flat_map(|app| app.revisions()).map(|revision| short_name(&revision.spec.image)).collect();
     let old = model.images.iter().filter(|(_, image)| image.is_pulled() && is_old(image.at));
     old.filter(|(name, image)| {
-        !digests.contains(&image.digest) && !names.contains(short_name(model.split_owner(name).1))
+        !image.manifest_digests().any(|digest| digests.contains(digest))
+            && !names.contains(short_name(model.split_owner(name).1))
     })
     .map(|(name, _)| name.clone())
     .collect()
 }
 
+/// Returns the manifests whose blobs must not be removed, for all architectures.
 pub(crate) fn needed_images(core: &Core) -> BTreeSet<Digest> {
-    let named = core.model().images.values().map(|image| &image.digest);
+    let named = core.model().images.values().flat_map(|image| image.manifest_digests());
     named.chain(core.model().used_images()).filter_map(|digest| digest.parse().ok()).collect()
+}
+
+/// Returns the manifests whose missing blobs are fetched.
+fn images_to_store(core: &Core, used: &BTreeSet<Architecture>) -> BTreeSet<Digest> {
+    core.model().manifests_to_store(used).into_iter().filter_map(|digest| digest.parse().ok()).collect()
+}
+
+/// Returns the architectures of the nodes and pools. Empty unless this member leads.
+pub(crate) fn used_architectures(core: &Core) -> BTreeSet<Architecture> {
+    core.view().cluster().map(|cluster| cluster.architectures()).unwrap_or_default()
 }

@@ -2,6 +2,8 @@
 //!
 //! `apply` only resolves a name (`resolve`), and nodes pull the layers from the registry themselves. The controller then stores them too (`pull`),
 //! so that a revision still starts when its registry is down or its tag is deleted.
+//!
+//! An image has one manifest for each of its architectures. The store and the nodes treat each manifest as an image of its own.
 
 pub(crate) mod blobs;
 pub(crate) mod config;
@@ -13,18 +15,18 @@ mod resolve;
 mod upload_space;
 mod uploads;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
 use bellows_core::input::Request;
-use bellows_core::model::{ImageRecord, Model, owned_key};
+use bellows_core::model::{ImageRecord, Model, owned_key, stored_manifests};
 use bellows_image::{Digest, Pins, Store};
 use bellows_proto::operator::InspectImageResponse;
 use bellows_registry::{RegistryClient, blocking};
-use bellows_types::Bytes;
-use bellows_types::wire::InvalidField;
-pub(crate) use maintenance::needed_images;
+use bellows_types::wire::{InvalidField, check_count};
+use bellows_types::{Architecture, Bytes, ImageManifests, ManifestDigests};
+pub(crate) use maintenance::{needed_images, used_architectures};
 use tokio::sync::{Mutex, Notify, RwLock};
 use tonic::Status;
 
@@ -108,30 +110,37 @@ impl ImageService {
         }
     }
 
-    /// Names an uploaded image. Fails if one of its blobs is missing.
-    pub(crate) async fn register(&self, by: &ApiCall, image: &TenantImage, digest: &str) -> Result<(), Status> {
-        let digest = parse_digest(digest)?;
+    /// Names an uploaded image, which has one manifest for each architecture. Fails if one of its blobs is missing.
+    pub(crate) async fn register(&self, by: &ApiCall, image: &TenantImage, digests: Vec<String>) -> Result<(), Status> {
+        check_count("other_digests", digests.len() - 1, Architecture::ALL.len() - 1)?;
+        let parsed = parse_digests(&digests)?;
         let _no_gc = self.gc_lock.read().await;
-        by.notes.detail(digest.to_string());
-        if let Some(tenant) = by.account.tenant() {
-            self.require_own_blobs(tenant, digest).await?;
+        by.notes.detail(digests.join(", "));
+        let (mut all, mut blobs) = (ManifestDigests::new(), BTreeSet::new());
+        for digest in parsed.iter().copied() {
+            if let Some(tenant) = by.account.tenant() {
+                self.require_own_blobs(tenant, digest).await?;
+            }
+            blobs.extend(self.on_disk(move |store| store.referenced_blobs(&digest)).await?);
+            let architecture = self.on_disk(move |store| config::read_architecture(store, &digest)).await?;
+            if all.insert(architecture, digest.to_string()).is_some() {
+                return Err(
+                    InvalidField::new("other_digests", format!("names a second manifest for {architecture}")).into()
+                );
+            }
         }
-        let blobs = self.on_disk(move |store| store.referenced_blobs(&digest)).await?;
+
         let measured = blobs.clone();
         let size = self.on_disk(move |store| measured.iter().map(|blob| store.blob_bytes(blob)).sum()).await?;
         // Admission checks this too, but only after the image was copied to the other controllers.
-        self.check_space(image, digest.to_string(), Bytes(size)).await?;
-        self.protect(digest).await?;
-        self.commit(
-            by,
-            Request::RegisterImage {
-                name: image.key(),
-                digest: digest.to_string(),
-                size: Bytes(size),
-                source: String::new(),
-            },
-        )
-        .await?;
+        self.check_space(image, digests, Bytes(size)).await?;
+        for digest in parsed {
+            self.protect(digest).await?;
+        }
+        let (digest, manifests) = ImageManifests::split(all);
+        let request =
+            Request::RegisterImage { name: image.key(), digest, manifests, size: Bytes(size), source: String::new() };
+        self.commit(by, request).await?;
         if let Some(tenant) = by.account.tenant() {
             self.upload_space.release(tenant, &blobs);
         }
@@ -139,15 +148,23 @@ impl ImageService {
     }
 
     /// Fails if the image would exceed its tenant's disk quota.
-    pub(crate) async fn check_space(&self, image: &TenantImage, digest: String, size: Bytes) -> Result<(), Status> {
+    pub(crate) async fn check_space(
+        &self,
+        image: &TenantImage,
+        digests: Vec<String>,
+        size: Bytes,
+    ) -> Result<(), Status> {
         let (key, now) = (image.key(), self.clock.now());
-        let checked = self.driver.read(move |core| core.model().check_image_space(&key, &digest, size, now)).await?;
+        let check = move |core: &bellows_core::Core| {
+            core.model().check_image_space(&key, digests.iter().map(String::as_str).collect(), size, now)
+        };
+        let checked = self.driver.read(check).await?;
         checked.map_err(|refusal| status_of_refusal(&refusal))
     }
 
     pub(crate) async fn remove(&self, by: &ApiCall, wanted: TenantImage) -> Result<(), Status> {
         let registered = move |core: &bellows_core::Core| {
-            let found = wanted.find(core.model()).filter(|(_, image)| image.digest != wanted.name);
+            let found = wanted.find(core.model()).filter(|(_, image)| !image.has_manifest(&wanted.name));
             found.map_or_else(|| wanted.key(), |(key, _)| key.clone())
         };
         self.commit(by, Request::RemoveImage { name: self.driver.read(registered).await? }).await
@@ -156,27 +173,29 @@ impl ImageService {
     pub(crate) async fn inspect(&self, wanted: TenantImage) -> Result<InspectImageResponse, Status> {
         let described = self.driver.read(move |core| {
             let tenant = wanted.tenant.as_deref();
-            let image = image_to_wire(
-                core.model(),
-                tenant,
-                wanted.find(core.model()).ok_or_else(|| wanted.unknown(core.model()))?,
-            );
+            let (key, record) = wanted.find(core.model()).ok_or_else(|| wanted.unknown(core.model()))?;
+            let image = image_to_wire(core.model(), tenant, (key, record));
+            let used = record.is_pulled().then(|| used_architectures(core));
+            let to_store = parse_digests(stored_manifests(&record.digest, &record.manifests, used.as_ref()))?;
             let users = core
                 .model()
                 .declared_apps()
                 .filter(|app| app.uses_image(&image.digest) && tenant.is_none_or(|own| own == app.current.spec.tenant));
             let apps = users.map(|app| format!("{}/{}", app.current.spec.tenant, app.current.spec.name)).collect();
-            Ok::<_, Status>((core.view().image_holders(&image.digest), apps, image))
+            let all = parse_digests(record.manifest_digests())?;
+            Ok::<_, Status>((core.view().image_holders(record.manifest_digests()), apps, image, to_store, all))
         });
-        let (nodes, apps, image) = described.await??;
-        let digest = parse_digest(&image.digest)?;
+        let (nodes, apps, image, to_store, all) = described.await??;
         self.on_disk(move |store| {
+            let digest =
+                to_store.iter().chain(&all).copied().find(|one| store.blob_bytes(one).is_ok()).unwrap_or(all[0]);
             let text = |what, digest| {
                 store.read_metadata(what, &digest).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
             };
             let (manifest_json, config_json) =
                 (text("manifest", digest)?, text("config", store.manifest_blobs(&digest)?[1].digest)?);
-            let stored = store.missing_blobs(&digest)?.is_empty();
+            let missing: Vec<_> = to_store.iter().map(|one| store.missing_blobs(one)).collect::<Result<_, _>>()?;
+            let stored = missing.iter().all(Vec::is_empty);
             Ok(InspectImageResponse { image: Some(image), manifest_json, config_json, stored, nodes, apps })
         })
         .await
@@ -189,8 +208,8 @@ impl ImageService {
     }
 
     async fn commit(&self, by: &ApiCall, request: Request) -> Result<(), Status> {
-        if let Request::RegisterImage { digest, .. } = &request {
-            self.replicate(parse_digest(digest)?).await?;
+        if let Request::RegisterImage { digest, manifests, .. } = &request {
+            self.replicate(parse_digests(manifests.to_digests(digest).values())?).await?;
         }
         accepted(self.driver.request(by.requester.clone(), "", request).await?).map(drop)
     }
@@ -206,4 +225,8 @@ impl ImageService {
 
 fn parse_digest(text: &str) -> Result<Digest, Status> {
     text.parse::<Digest>().map_err(|error| InvalidField::new("digest", error.to_string()).into())
+}
+
+fn parse_digests(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Vec<Digest>, Status> {
+    texts.into_iter().map(|text| parse_digest(text.as_ref())).collect()
 }

@@ -1,6 +1,6 @@
 //! Downloads the layers of pulled images into the controller's store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use bellows_image::Digest;
 use bellows_proto::operator::PullProgress;
 use bellows_proto::types::RegistryEndpoint;
 use bellows_registry::{DownloadProgress, RegistryError, download_image};
+use bellows_types::ImageManifests;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
@@ -30,35 +31,52 @@ impl ImageService {
         by: &ApiCall,
         image: TenantImage,
     ) -> Result<ResponseStream<PullProgress>, Status> {
-        let (digest, size_bytes) = self.resolve_in_registry(&self.name_for_pull(&image).await?, Some(by)).await?;
-        let endpoints = self.endpoints_for(digest.to_string(), |_, _| [image.tenant].into()).await?;
-        let first = PullProgress { digest: digest.to_string(), size_bytes, ..PullProgress::default() };
+        let pulled = self.resolve_in_registry(&self.name_for_pull(&image).await?, Some(by)).await?;
+        let (digest, _) = ImageManifests::split(pulled.manifests);
+        let endpoints = self.endpoints_for(digest.clone(), |_, _| [image.tenant].into()).await?;
+        let first = PullProgress { digest, size_bytes: pulled.sizes.values().sum(), ..PullProgress::default() };
         let (sender, receiver) = watch::channel(Ok(first.clone()));
         tokio::spawn(async move {
             tokio::select! {
-                result = self.pull_with_progress(digest, endpoints, first, &sender) => drop(sender.send_replace(result)),
+                result = self.pull_each(pulled.sizes, endpoints, first, &sender) => drop(sender.send_replace(result)),
                 () = sender.closed() => {}
             }
         });
         Ok(Box::pin(WatchStream::new(receiver)))
     }
 
+    /// Pulls one architecture after the other.
+    async fn pull_each(
+        &self,
+        sizes: BTreeMap<Digest, u64>,
+        endpoints: Vec<RegistryEndpoint>,
+        mut progress: PullProgress,
+        sender: &ProgressSender,
+    ) -> Result<PullProgress, Status> {
+        for (digest, bytes) in sizes {
+            progress.stored_bytes += bytes;
+            self.pull_with_progress(digest, &endpoints, &progress, sender).await?;
+        }
+        Ok(progress)
+    }
+
+    /// `done` is the progress when this manifest is complete.
     async fn pull_with_progress(
         &self,
         digest: Digest,
-        endpoints: Vec<RegistryEndpoint>,
-        first: PullProgress,
+        endpoints: &[RegistryEndpoint],
+        done: &PullProgress,
         sender: &ProgressSender,
-    ) -> Result<PullProgress, Status> {
+    ) -> Result<(), Status> {
         let (progress, mut wait_left) = (DownloadProgress::default(), MAX_WAIT);
         let message = |waiting| PullProgress {
-            stored_bytes: first.size_bytes.saturating_sub(progress.missing_bytes()),
+            stored_bytes: done.stored_bytes.saturating_sub(progress.missing_bytes()),
             waiting,
-            ..first.clone()
+            ..done.clone()
         };
         let mut retries = 0;
         loop {
-            let mut download = Box::pin(self.download(digest, &endpoints, &progress));
+            let mut download = Box::pin(self.download(digest, endpoints, &progress));
             let result = loop {
                 match tokio::time::timeout(PROGRESS_INTERVAL, &mut download).await {
                     Ok(result) => break result,
@@ -66,12 +84,7 @@ impl ImageService {
                 }
             };
             match result {
-                Ok(()) => {
-                    return self
-                        .protect(digest)
-                        .await
-                        .map(|()| PullProgress { stored_bytes: first.size_bytes, ..first });
-                }
+                Ok(()) => return self.protect(digest).await,
                 Err(error) => {
                     let Some(wait) = error.retry_delay(retries).filter(|wait| *wait <= wait_left) else {
                         return Err(status_of_registry(error));
@@ -119,7 +132,7 @@ impl ImageService {
 fn tenants_with(core: &Core, digest: &str) -> BTreeSet<Option<String>> {
     let model = core.model();
     let owners =
-        model.images.iter().filter(|(_, image)| image.digest == digest).map(|(key, _)| model.split_owner(key).0);
+        model.images.iter().filter(|(_, image)| image.has_manifest(digest)).map(|(key, _)| model.split_owner(key).0);
     let users = model
         .apps
         .values()

@@ -11,10 +11,15 @@ use super::{ImageService, blobs, parse_digest};
 use crate::status::ResponseStream;
 
 impl ImageService {
-    /// Waits until a majority of the voters has the blobs that this member has of an image.
-    pub(super) async fn replicate(&self, image: Digest) -> Result<(), Status> {
+    /// Waits until a majority of the voters has the blobs that this member has of an image's manifests.
+    pub(super) async fn replicate(&self, manifests: Vec<Digest>) -> Result<(), Status> {
         let voters: Vec<u64> = self.peers.group().votes().filter_map(|(id, votes)| votes.then_some(id)).collect();
-        let digests: Vec<String> = self.stored_blobs(image).await?.iter().map(ToString::to_string).collect();
+        let mut digests = Vec::new();
+        for manifest in manifests {
+            digests.extend(self.stored_blobs(manifest).await?.iter().map(ToString::to_string));
+        }
+        digests.sort_unstable();
+        digests.dedup();
         let mut copies = FuturesUnordered::new();
         for (id, mut client) in self.peers.clients().into_iter().filter(|(id, _)| voters.contains(id)) {
             let list = BlobList { digests: digests.clone() };
@@ -38,9 +43,12 @@ impl ImageService {
         Ok(())
     }
 
-    /// A pulled image may have only its manifest and config so far.
+    /// A pulled image may have only its manifest and config so far, and nothing for an architecture that the cluster lacks.
     pub(crate) async fn stored_blobs(&self, image: Digest) -> Result<Vec<Digest>, Status> {
         self.on_disk(move |store| {
+            if !store.has_blob(&image)? {
+                return Ok(Vec::new());
+            }
             Ok(store.referenced_blobs(&image)?.into_iter().filter(|blob| store.blob_bytes(blob).is_ok()).collect())
         })
         .await

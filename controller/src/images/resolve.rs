@@ -1,7 +1,7 @@
-//! Decides which digest an app's image name means.
+//! Decides which manifests an app's image name means.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bellows_core::Core;
@@ -11,12 +11,12 @@ use bellows_image::Digest;
 use bellows_proto::types::RegistryEndpoint;
 use bellows_registry::{ImageReference, RegistryError};
 use bellows_types::image_name::NOT_BUILT;
-use bellows_types::{AppSpec, Bytes, is_same_image};
+use bellows_types::{AppSpec, Architecture, Bytes, ImageManifests, ManifestDigests, is_same_image};
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::registries::split_host;
-use super::{ImageService, TenantImage, parse_digest};
+use super::{ImageService, TenantImage, parse_digests, used_architectures};
 use crate::auth::ApiCall;
 use crate::status::status_of_registry;
 
@@ -30,14 +30,37 @@ const CHECK_PAUSE: Duration = Duration::from_secs(30);
 /// What the cluster knows of a name.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum KnownImage {
-    Loaded(String),
-    Pinned(String),
+    Loaded(ManifestDigests),
+    Pinned(ManifestDigests),
     Unknown,
+}
+
+/// What a registry has under a name.
+pub(super) struct PulledImage {
+    pub(super) manifests: ManifestDigests,
+    /// The size with layers of each manifest that the controller stores.
+    pub(super) sizes: BTreeMap<Digest, u64>,
+}
+
+/// How an app's spec names its image.
+struct WantedImage {
+    tenant: String,
+    app: String,
+    name: String,
+    /// Empty unless the client has chosen one.
+    digest: String,
+}
+
+impl WantedImage {
+    fn of(spec: &AppSpec) -> Self {
+        let AppSpec { tenant, name, image, image_digest, .. } = spec;
+        Self { tenant: tenant.clone(), app: name.clone(), name: image.clone(), digest: image_digest.clone() }
+    }
 }
 
 #[derive(Clone)]
 pub(crate) struct ImageOfApp {
-    digest: String,
+    manifests: ManifestDigests,
     /// For the operator.
     pub(crate) notice: Option<String>,
     /// `None` if no controller has its config.
@@ -54,12 +77,8 @@ impl ImageService {
         pull: bool,
         by: Option<&ApiCall>,
     ) -> Result<Vec<ImageOfApp>, Status> {
-        let name_of =
-            |spec: &AppSpec| if spec.image_digest.is_empty() { spec.image.clone() } else { spec.image_digest.clone() };
-        let keys: Vec<_> = specs.iter().map(|spec| (spec.tenant.clone(), spec.name.clone(), name_of(spec))).collect();
-        let look_up_all = move |core: &Core| {
-            keys.iter().map(|(tenant, app, name)| look_up(core, tenant, app, name)).collect::<Vec<_>>()
-        };
+        let wanted: Vec<_> = specs.iter().map(|spec| WantedImage::of(spec)).collect();
+        let look_up_all = move |core: &Core| wanted.iter().map(|one| look_up(core, one)).collect::<Vec<_>>();
         let mut resolved: BTreeMap<(TenantImage, KnownImage), ImageOfApp> = BTreeMap::new();
         let mut images = Vec::new();
         for (spec, known) in specs.into_iter().zip(self.driver.read(look_up_all).await?) {
@@ -70,7 +89,7 @@ impl ImageService {
                     entry.insert(image)
                 }
             };
-            spec.image_digest.clone_from(&image.digest);
+            (spec.image_digest, spec.image_manifests) = ImageManifests::split(image.manifests.clone());
             images.push(image.clone());
         }
         Ok(images)
@@ -84,60 +103,69 @@ impl ImageService {
         by: Option<&ApiCall>,
     ) -> Result<ImageOfApp, Status> {
         let name = image.name.as_str();
-        let (digest, notice) = match known {
-            KnownImage::Loaded(digest) => (digest.clone(), (pull && name != digest).then(|| was_loaded(name))),
-            KnownImage::Unknown if name == NOT_BUILT && by.is_none() => (name.to_owned(), None),
+        let (manifests, notice) = match known {
+            KnownImage::Loaded(manifests) => {
+                (manifests.clone(), (pull && !name.starts_with("sha256:")).then(|| was_loaded(name)))
+            }
+            KnownImage::Unknown if name == NOT_BUILT && by.is_none() => {
+                (Architecture::ALL.map(|architecture| (architecture, name.to_owned())).into(), None)
+            }
             KnownImage::Unknown if name.starts_with("sha256:") => {
                 let image = image.clone();
                 return Err(self.driver.read(move |core| image.unknown(core.model())).await?);
             }
-            KnownImage::Pinned(digest) if !pull || name.contains("sha256:") => {
-                (digest.clone(), self.moved_tag(image, digest).await)
+            KnownImage::Pinned(manifests) if !pull || name.contains("sha256:") => {
+                (manifests.clone(), self.moved_tag(image, manifests).await)
             }
-            KnownImage::Pinned(_) | KnownImage::Unknown => {
-                (self.resolve_in_registry(image, by).await?.0.to_string(), None)
-            }
+            KnownImage::Pinned(_) | KnownImage::Unknown => (self.resolve_in_registry(image, by).await?.manifests, None),
         };
-        Ok(ImageOfApp { facts: self.facts(&digest).await, digest, notice })
+        Ok(ImageOfApp { facts: self.facts(&manifests).await, manifests, notice })
     }
 
-    pub(crate) async fn facts(&self, digest: &str) -> Option<ImageFacts> {
-        let Ok(digest) = parse_digest(digest) else { return Some(ImageFacts::default()) };
-        let read =
-            || self.on_disk(move |store| store.read_metadata("config", &store.manifest_blobs(&digest)?[1].digest));
-        let config = match read().await {
-            Ok(config) => config,
-            // A new leader may not have the image yet. Its config arrives before the layers.
-            Err(_) => {
-                let copied = timeout(HINT_TIMEOUT, self.copy_image(digest)).await;
-                read()
-                    .await
-                    .inspect_err(|error| tracing::warn!(%digest, %error, ?copied, "cannot read an image's config"))
-                    .ok()?
-            }
+    /// Reads the config of the first architecture that the controller has.
+    pub(crate) async fn facts(&self, manifests: &ManifestDigests) -> Option<ImageFacts> {
+        let Ok(digests) = parse_digests(manifests.values()) else { return Some(ImageFacts::default()) };
+        let read = |digest: Digest| {
+            self.on_disk(move |store| store.read_metadata("config", &store.manifest_blobs(&digest)?[1].digest))
         };
-        Some(super::config::read_facts(&config))
+        for digest in digests.iter().copied() {
+            if let Ok(config) = read(digest).await {
+                return Some(super::config::read_facts(&config));
+            }
+        }
+
+        // A new leader may not have the image yet. Its config arrives before the layers.
+        for digest in digests {
+            let copied = timeout(HINT_TIMEOUT, self.copy_image(digest)).await;
+            match read(digest).await {
+                Ok(config) => return Some(super::config::read_facts(&config)),
+                Err(error) => tracing::warn!(%digest, %error, ?copied, "cannot read an image's config"),
+            }
+        }
+        None
     }
 
     /// Fails if garbage collection has removed the image since it was resolved. The caller must hold `gc_lock`.
     pub(crate) async fn require_known(&self, spec: &AppSpec) -> Result<(), Status> {
-        let (tenant, app, digest) = (spec.tenant.clone(), spec.name.clone(), spec.image_digest.clone());
-        let manifest = parse_digest(&digest)?;
-        let (_, known) = self.driver.read(move |core| look_up(core, &tenant, &app, &digest)).await?;
+        let (wanted, manifests) = (WantedImage::of(spec), parse_digests(spec.manifest_digests())?);
+        let (_, known) = self.driver.read(move |core| look_up(core, &wanted)).await?;
+        let is_stored = move |store: &bellows_image::Store| {
+            manifests.iter().try_fold(false, |found, manifest| Ok(found || store.has_blob(manifest)?))
+        };
         match known {
-            KnownImage::Unknown if !self.on_disk(move |store| store.has_blob(&manifest)).await? => {
+            KnownImage::Unknown if !self.on_disk(is_stored).await? => {
                 Err(Status::aborted(format!("image {} was removed meanwhile; apply the file again", spec.image)))
             }
             _ => Ok(()),
         }
     }
 
-    /// Asks the registry, stores manifest and config, and names the image unless `by` is `None`. Returns its digest and size.
+    /// Asks the registry, stores manifests and configs for the cluster's architectures, and names the image unless `by` is `None`.
     pub(super) async fn resolve_in_registry(
         &self,
         wanted: &TenantImage,
         by: Option<&ApiCall>,
-    ) -> Result<(Digest, u64), Status> {
+    ) -> Result<PulledImage, Status> {
         let reference = match ImageReference::parse(&wanted.name) {
             Ok(reference) => reference,
             Err(error) => return Err(self.not_pulled(wanted, error, &[]).await?),
@@ -149,7 +177,8 @@ impl ImageService {
                 cause: "it answers too slowly".to_owned(),
             })
         };
-        let image = match timeout(RESOLVE_TIMEOUT, self.client.resolve(&endpoints, &reference.version))
+        let used = self.driver.read(used_architectures).await?;
+        let image = match timeout(RESOLVE_TIMEOUT, self.client.resolve(&endpoints, &reference.version, &used))
             .await
             .unwrap_or_else(slow)
         {
@@ -157,24 +186,21 @@ impl ImageService {
             Err(error) => return Err(self.not_pulled(wanted, error, &endpoints).await?),
         };
         let _no_gc = self.gc_lock.read().await;
-        let (digest, size) =
-            (image.digest, self.on_disk(move |store| store.put_metadata(&image.manifest, &image.config)).await?);
+        let mut sizes = BTreeMap::new();
+        for one in image.metadata.into_values() {
+            sizes.insert(one.digest, self.on_disk(move |store| store.put_metadata(&one.manifest, &one.config)).await?);
+        }
         if let Some(by) = by {
-            self.protect(digest).await?;
+            for digest in sizes.keys() {
+                self.protect(*digest).await?;
+            }
             let name = self.name_for_pull(wanted).await?.key();
-            self.commit(
-                by,
-                Request::RegisterImage {
-                    name,
-                    digest: digest.to_string(),
-                    size: Bytes(size),
-                    source: reference.source,
-                },
-            )
-            .await?;
+            let (digest, manifests) = ImageManifests::split(image.manifests.clone());
+            let size = Bytes(sizes.values().sum());
+            self.commit(by, Request::RegisterImage { name, digest, manifests, size, source: reference.source }).await?;
             self.incomplete.notify_one();
         }
-        Ok((digest, size))
+        Ok(PulledImage { manifests: image.manifests, sizes })
     }
 
     /// Returns the spelling under which the name is registered. Fails for a loaded image.
@@ -227,7 +253,7 @@ impl ImageService {
     }
 
     /// Returns a notice if the registry has another image under the tag, or none. An unreachable registry is no obstacle for `apply`.
-    async fn moved_tag(&self, TenantImage { tenant, name }: &TenantImage, pinned: &str) -> Option<String> {
+    async fn moved_tag(&self, TenantImage { tenant, name }: &TenantImage, pinned: &ManifestDigests) -> Option<String> {
         let reference = ImageReference::parse(name).ok().filter(ImageReference::is_tag)?;
         let (host, _) = split_host(&reference.source);
         if self.failed_checks.lock().await.get(host).is_some_and(|failed| failed.elapsed() < CHECK_PAUSE) {
@@ -238,12 +264,10 @@ impl ImageService {
             .await
             .ok()
             .filter(|endpoints| !endpoints.is_empty())?;
-        let problem = match timeout(HINT_TIMEOUT, self.client.current_digest(&endpoints, &reference.version)).await {
-            Ok(Ok(digest)) if digest.to_string() == pinned => return None,
-            Ok(Ok(digest)) => {
-                return Some(format!(
-                    "{name} now means {digest}, but the app keeps {pinned}; `bellows apply --pull` rolls out the new image"
-                ));
+        let problem = match timeout(HINT_TIMEOUT, self.client.current_manifests(&endpoints, &reference.version)).await {
+            Ok(Ok(current)) => {
+                let used = self.driver.read(used_architectures).await.ok()?;
+                return describe_move(name, pinned, &current, &used);
             }
             Ok(Err(error)) => error.to_string(),
             Err(_) => {
@@ -251,21 +275,50 @@ impl ImageService {
                 format!("registry {host} answers too slowly")
             }
         };
+        let pinned = pinned.values().next()?;
         Some(format!("the app keeps {pinned}; cannot check whether {name} has moved: {problem}"))
     }
 }
 
-/// A loaded image comes first, then the digest that this app has for the name, then the one that the cluster has.
-fn look_up(core: &Core, tenant: &str, app: &str, name: &str) -> (TenantImage, KnownImage) {
-    let image = TenantImage { tenant: core.model().access.isolated(tenant).map(str::to_owned), name: name.to_owned() };
+/// Returns what `apply --pull` would change. A further architecture matters only if the cluster has it.
+fn describe_move(
+    name: &str,
+    pinned: &ManifestDigests,
+    current: &ManifestDigests,
+    used: &BTreeSet<Architecture>,
+) -> Option<String> {
+    if let Some((architecture, kept)) =
+        pinned.iter().find(|(architecture, kept)| current.get(architecture) != Some(kept))
+    {
+        let digest = current.get(architecture).or(current.values().next())?;
+        return Some(format!(
+            "{name} now means {digest}, but the app keeps {kept}; `bellows apply --pull` rolls out the new image"
+        ));
+    }
+    let added =
+        used.iter().find(|architecture| current.contains_key(architecture) && !pinned.contains_key(architecture))?;
+    Some(format!(
+        "the registry has {name} for {added} too; after `bellows apply --pull`, the app can run on {added} nodes"
+    ))
+}
+
+/// A loaded image comes first, then the manifests that this app has for the name, then those that the cluster has.
+fn look_up(core: &Core, wanted: &WantedImage) -> (TenantImage, KnownImage) {
+    let name = if wanted.digest.is_empty() { &wanted.name } else { &wanted.digest };
+    let tenant = core.model().access.isolated(&wanted.tenant);
+    let image = TenantImage { tenant: tenant.map(str::to_owned), name: name.clone() };
     let view = core.view();
-    let mut specs =
-        view.find_app(tenant, app).into_iter().flat_map(|app| app.revisions()).map(|revision| &revision.spec);
-    let own = specs.find(|spec| is_same_image(&spec.image, name) || spec.image_digest == name);
-    let known = match (image.find(core.model()), own) {
-        (Some((_, image)), _) if !image.is_pulled() => KnownImage::Loaded(image.digest.clone()),
-        (_, Some(spec)) => KnownImage::Pinned(spec.image_digest.clone()),
-        (Some((_, image)), None) => KnownImage::Pinned(image.digest.clone()),
+    let revisions = view.find_app(&wanted.tenant, &wanted.app).into_iter().flat_map(|app| app.revisions());
+    let own = revisions
+        .map(|revision| &revision.spec)
+        .find(|spec| is_same_image(&spec.image, name) || spec.image_digest == *name);
+    // Two images can have the same digest, and differ in another architecture.
+    let by_name = (!wanted.digest.is_empty()).then(|| core.model().find_image(tenant, &wanted.name)).flatten();
+    let record = by_name.filter(|(_, image)| image.digest == wanted.digest).or_else(|| image.find(core.model()));
+    let known = match (record, own) {
+        (Some((_, image)), _) if !image.is_pulled() => KnownImage::Loaded(image.manifests.to_digests(&image.digest)),
+        (_, Some(spec)) => KnownImage::Pinned(spec.image_manifests.to_digests(&spec.image_digest)),
+        (Some((_, image)), None) => KnownImage::Pinned(image.manifests.to_digests(&image.digest)),
         (None, None) => KnownImage::Unknown,
     };
     (image, known)

@@ -81,14 +81,14 @@ impl ImageService {
             core.model()
                 .listed_images(Some(&tenant))
                 .into_iter()
-                .filter_map(|(.., image)| image.digest.parse().ok())
+                .flat_map(|(.., image)| image.manifest_digests().filter_map(|digest| digest.parse().ok()))
                 .collect()
         };
         let images: BTreeSet<Digest> = self.driver.read(read).await?;
         self.on_disk(move |store| {
             for image in images {
                 match store.referenced_blobs(&image) {
-                    // A new leader may still be copying it.
+                    // A new leader may still be copying it, and a pulled image is not stored for all architectures.
                     Err(StoreError::MissingBlob { .. }) => {}
                     blobs => own.extend(blobs?),
                 }

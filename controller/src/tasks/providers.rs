@@ -50,6 +50,7 @@ impl ProviderRunner {
         command.env("BELLOWS_POOL_MEMORY_BYTES", pool.size.memory.0.to_string());
         command.env("BELLOWS_POOL_CONTROLLERS", self.0.peers.controller_addresses().join(" "));
         command.env("BELLOWS_POOL_SPOT", pool.is_spot.to_string());
+        command.env("BELLOWS_POOL_ARCHITECTURE", pool.architecture.name());
         command.env("BELLOWS_STATE_FOLDER", self.0.executables.state_folder());
         // This controller's own token would admit a controller.
         command.env_remove("BELLOWS_TOKEN");

@@ -16,7 +16,7 @@ use crate::support::{TestController, apply, put_blob, spec};
 
 async fn register(client: &mut OperatorClient<Channel>, digest: &str) -> Result<(), tonic::Status> {
     let request =
-        wire::RegisterImageRequest { name: "web".to_owned(), digest: digest.to_owned(), tenant: String::new() };
+        wire::RegisterImageRequest { name: "web".to_owned(), digest: digest.to_owned(), ..Default::default() };
     client.register_image(request).await.map(drop)
 }
 
@@ -143,7 +143,12 @@ async fn an_image_for_a_tenant_is_private_before_its_first_user() {
     let test = TestController::new().await;
     let digest = test.load_image("base").await;
     let mut bank = OperatorClient::new(test.connect_as(account("viewer", "bank")).await);
-    let request = wire::RegisterImageRequest { name: "private".to_owned(), digest, tenant: "shop".to_owned() };
+    let request = wire::RegisterImageRequest {
+        name: "private".to_owned(),
+        digest,
+        tenant: "shop".to_owned(),
+        ..Default::default()
+    };
     test.operator().await.register_image(request.clone()).await.expect("registered");
     let mut shop = OperatorClient::new(test.connect_as(account("viewer", "shop")).await);
     for (client, expected) in [(&mut bank, &["base"][..]), (&mut shop, &["private", "base"])] {

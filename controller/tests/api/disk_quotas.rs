@@ -19,7 +19,7 @@ async fn limited_tenant(test: &TestController) -> OperatorClient<Channel> {
 }
 
 fn named(name: &str, digest: String) -> RegisterImageRequest {
-    RegisterImageRequest { name: name.to_owned(), digest, tenant: String::new() }
+    RegisterImageRequest { name: name.to_owned(), digest, ..Default::default() }
 }
 
 /// Loads an image of about 700 bytes, without announcing it.

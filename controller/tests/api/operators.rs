@@ -174,7 +174,7 @@ async fn blobs_with_a_wrong_digest_are_rejected() {
     let request = wire::MissingBlobsRequest { digests: vec![right.clone(), wrong.clone()], ..Default::default() };
     let missing = client.missing_blobs(request).await.expect("answered").into_inner().digests;
     assert_eq!(missing, vec![wrong]);
-    let request = wire::RegisterImageRequest { name: "no-image".to_owned(), digest: right, tenant: String::new() };
+    let request = wire::RegisterImageRequest { name: "no-image".to_owned(), digest: right, ..Default::default() };
     let refusal = client.register_image(request).await.expect_err("no manifest");
     assert_eq!(refusal.code(), Code::InvalidArgument);
     let traversal =

@@ -41,6 +41,7 @@ impl PageView<'_> {
                 (tile("Replicas", node.replicas, ""))
                 @if node.age.is_some() { (capacity(node.reserved, node.used, node.capacity)) }
                 (tile("Free disk", disk, ""))
+                @if let Some(architecture) = node.architecture { (tile("Architecture", architecture.name(), "")) }
                 (tile("Version", &node.version, labels(&node.labels)))
             }
             (attention) (section("Replicas", replicas)) (why)

@@ -63,12 +63,13 @@ impl PageView<'_> {
 
     pub(super) fn nodes(&self, mut nodes: Vec<NodeRow>) -> Markup {
         nodes.sort_by_key(|node| (node.liveness == Liveness::Up, node.state == "active"));
-        let columns: [Column<NodeRow>; 6] = [
+        let columns: [Column<NodeRow>; 7] = [
             ("Node", |node| text(&node.name)),
             ("State", |node| text(node_state(node))),
             ("Replicas", |node| Number(node.replicas.into())),
             ("CPU reserved / used", |node| Number(1_000 * node.reserved.cpu.0 / node.capacity.cpu.0.max(1))),
             ("Memory reserved / used", |node| Number(node.reserved.memory.0 / (node.capacity.memory.0 / 1_000).max(1))),
+            ("Architecture", |node| text(node.architecture.map_or("", |architecture| architecture.name()))),
             ("Labels", |node| Text(labels(&node.labels).into())),
         ];
         self.table("nodes", nodes, &columns, |node| {
@@ -83,6 +84,7 @@ impl PageView<'_> {
                 html! { (node.replicas) },
                 bar(|one| one.cpu.0),
                 bar(|one| one.memory.0),
+                node.architecture.map_or_else(no_value, |architecture| html! { (architecture.name()) }),
                 html! { @if !node.labels.is_empty() { span.quiet { (labels(&node.labels)) } } },
             ]
         })

@@ -105,6 +105,7 @@ fn change() -> impl Strategy<Value = Change> {
         any::<u32>().prop_map(|node| Change::RemoveNode { node: NodeId(node) }),
         (word(), text(), any::<u64>()).prop_map(|(name, digest, size)| Change::RegisterImage {
             source: name.repeat(2),
+            manifests: manifests(&digest),
             name,
             digest,
             size: Bytes(size)
@@ -267,9 +268,16 @@ fn registry(flag: bool) -> RegistrySettings {
     }
 }
 
+/// The digest's length chooses the architectures.
+fn manifests(digest: &str) -> bellows_types::ImageManifests {
+    let architectures = bellows_types::Architecture::ALL.into_iter().skip(digest.len() % 3);
+    bellows_types::ImageManifests::split(architectures.map(|one| (one, format!("{digest}{one}"))).collect()).1
+}
+
 fn image() -> impl Strategy<Value = ImageRecord> {
     (text(), any::<(u64, u64)>()).prop_map(|(digest, (size, at))| ImageRecord {
         source: digest.repeat(2),
+        manifests: manifests(&digest),
         digest,
         size: Bytes(size),
         at: Timestamp(at),

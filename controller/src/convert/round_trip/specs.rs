@@ -205,6 +205,7 @@ pub(super) fn spec() -> impl Strategy<Value = Box<AppSpec>> {
                 name,
                 tenant,
                 image,
+                image_manifests: super::manifests(&image_digest),
                 image_digest,
                 command,
                 args,

@@ -182,7 +182,7 @@ impl TestController {
             format!(r#"{{"schemaVersion":2,"config":{{"digest":"{config}"}},"layers":[{{"digest":"{layer}"}}]}}"#);
         let digest = put_blob(&mut client, manifest.as_bytes()).await;
         let request =
-            operator::RegisterImageRequest { name: name.to_owned(), digest: digest.clone(), tenant: String::new() };
+            operator::RegisterImageRequest { name: name.to_owned(), digest: digest.clone(), ..Default::default() };
         client.register_image(request).await.expect("registered");
         digest
     }

@@ -2,9 +2,11 @@
 
 use crate::auth::ApiCall;
 use crate::convert::images::{image_to_wire, registry_to_wire};
+use crate::images::used_architectures;
 use crate::services::Services;
 use bellows_core::Core;
 use bellows_proto::operator::{ListImagesResponse, ListRegistriesResponse};
+use bellows_types::Architecture;
 use tonic::Status;
 
 impl Services {
@@ -14,7 +16,12 @@ impl Services {
             let listed = core.model().listed_images(tenant.as_deref()).into_iter();
             listed.map(|(_, key, image)| image_to_wire(core.model(), tenant.as_deref(), (key, image))).collect()
         };
-        Ok(ListImagesResponse { images: self.driver.read(read).await? })
+        let mut architectures = self.driver.read(used_architectures).await?;
+        if architectures.is_empty() {
+            architectures.insert(Architecture::CURRENT);
+        }
+        let architectures = architectures.iter().map(ToString::to_string).collect();
+        Ok(ListImagesResponse { images: self.driver.read(read).await?, architectures })
     }
 
     /// A tenant does not see the user names of shared passwords.

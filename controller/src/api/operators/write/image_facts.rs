@@ -48,7 +48,8 @@ impl Services {
     /// Returns what an app runs, with the facts of its image.
     pub(super) async fn running_app(&self, app: (String, String)) -> Result<AppRequest, Status> {
         let spec = *self.find_app(app).await?.serving().spec.clone();
-        Ok(AppRequest { image: self.images.facts(&spec.image_digest).await.unwrap_or_default(), ..spec.into() })
+        let facts = self.images.facts(&spec.image_manifests.to_digests(&spec.image_digest)).await;
+        Ok(AppRequest { image: facts.unwrap_or_default(), ..spec.into() })
     }
 
     /// Fails if replacing the app's replica would delete files in its image's `VOLUME`s.

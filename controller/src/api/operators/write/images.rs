@@ -33,7 +33,7 @@ impl Services {
         bytes: u64,
     ) -> Result<(), Status> {
         let image = self.image_name(by, request.tenant, request.name)?;
-        self.images.check_space(&image, request.digest, Bytes(bytes)).await
+        self.images.check_space(&image, [vec![request.digest], request.other_digests].concat(), Bytes(bytes)).await
     }
 
     pub(crate) async fn register_image(
@@ -42,7 +42,7 @@ impl Services {
         request: RegisterImageRequest,
     ) -> Result<RegisterImageResponse, Status> {
         let image = self.image_name(by, request.tenant, request.name)?;
-        self.images.register(by, &image, &request.digest).await?;
+        self.images.register(by, &image, [vec![request.digest], request.other_digests].concat()).await?;
         if let Some(tenant) = image.tenant {
             return Ok(RegisterImageResponse { tenant, hidden_in: Vec::new() });
         }
