@@ -69,14 +69,19 @@ require_program() {
     command -v "$1" >/dev/null || fail "\`$1\` is not installed; install the package $2 on each controller"
 }
 
-# Fails before a server is rented that could never join. Takes the architecture, the script, and the most bytes that the cloud accepts.
+# The leader chooses the pool for an app by the pool's architecture.
+require_architecture() {
+    [[ $BELLOWS_POOL_ARCHITECTURE == "$2" ]] || fail "the server type $1 is $2; set \`architecture: $2\` in the pool $pool"
+}
+
+# Fails before a server is rented that could never join. Takes the script, and the most bytes that the cloud accepts.
 check_can_join() {
-    local LC_ALL=C
-    [[ " $BELLOWS_ARCHITECTURES " == *" $1 "* ]] ||
-        fail "the leader has no executable for $1; copy Bellows for $1 to $BELLOWS_STATE_FOLDER/executables/bellows-$1 on each controller"
+    local LC_ALL=C wanted=$BELLOWS_POOL_ARCHITECTURE
+    [[ " $BELLOWS_ARCHITECTURES " == *" $wanted "* ]] ||
+        fail "the leader has no executable for $wanted; copy Bellows for $wanted to $BELLOWS_STATE_FOLDER/executables/bellows-$wanted on each controller"
     [[ $BELLOWS_POOL_CONTROLLERS != 127.* ]] ||
         fail "a new server cannot reach the controller at $BELLOWS_POOL_CONTROLLERS; restart the controller with --advertise HOST"
-    ((${#2} <= $3)) || fail "the start-up script has ${#2} bytes, and the cloud accepts $3; give the pool fewer labels"
+    ((${#1} <= $2)) || fail "the start-up script has ${#1} bytes, and the cloud accepts $2; give the pool fewer labels"
 }
 
 # Runs a command for at most $1 seconds, and sets $output and $error. A command that takes longer counts as a passing error.

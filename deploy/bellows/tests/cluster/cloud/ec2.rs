@@ -97,12 +97,18 @@ fn instances_are_created_listed_and_deleted_despite_errors_of_ec2() {
 
     api.write("faults", &json!([fault("RunInstances", 500, "InsufficientInstanceCapacity")]));
     provider.fails(&["create", "burst-2"], &[], "out of stock: EC2 has no m7i.xlarge");
-    provider.fails(&["--type=c7gn.large", "create", "burst-2"], &[], "executables/bellows-arm64 on each controller");
+    provider.fails(&["--type=c7gn.large", "create", "burst-2"], &[], "set `architecture: arm64`");
+    provider.fails(
+        &["--type=c7gn.large", "create", "burst-2"],
+        &[ARM_POOL],
+        "executables/bellows-arm64 on each controller",
+    );
     provider.fails(&["create", "burst-2"], &[("BELLOWS_STARTUP_SCRIPT", &"#".repeat(16_384))], "the cloud accepts");
     provider.fails(&["--user-data", "x", "create", "burst-2"], &[], "sets --user-data itself");
     assert_eq!(api.requests("RunInstances").len(), 3, "none of these is repeated");
 
-    provider.succeeds(&["--type=c7gn.large", "create", "burst-3"], &[("BELLOWS_ARCHITECTURES", "amd64 arm64")]);
+    provider
+        .succeeds(&["--type=c7gn.large", "create", "burst-3"], &[ARM_POOL, ("BELLOWS_ARCHITECTURES", "amd64 arm64")]);
     assert!(field(&api.requests("RunInstances")[3], "ImageId").ends_with("/arm64"));
     assert_eq!(provider.succeeds(&["list"], &[]), ["burst-1", "burst-3"]);
     assert_eq!(api.requests("DescribeInstances").len(), 2, "each page has one instance");

@@ -67,7 +67,13 @@ fn servers_are_created_listed_and_deleted_despite_errors_of_hetzner() {
     api.write("faults", &json!([fault("POST /servers", 412, "resource_unavailable")]));
     provider.fails(&["create", "burst-3"], &[], "out of stock: Hetzner has no cpx32");
     provider.fails(&["create", "burst-3"], &[("BELLOWS_POOL_SPOT", "true")], "Hetzner has no spot servers");
-    provider.fails(&["--type", "cax21", "create", "burst-3"], &[], "executables/bellows-arm64 on each controller");
+    provider.fails(&["--type", "cax21", "create", "burst-3"], &[], "set `architecture: arm64`");
+    provider.fails(&["create", "burst-3"], &[ARM_POOL], "set `architecture: amd64`");
+    provider.fails(
+        &["--type", "cax21", "create", "burst-3"],
+        &[ARM_POOL],
+        "executables/bellows-arm64 on each controller",
+    );
     provider.fails(&["create", "burst-3"], &[("BELLOWS_POOL_CONTROLLERS", "127.0.0.1:7400")], "--advertise");
     assert_eq!(api.requests("POST /servers").len(), before + 1, "none of these is repeated");
     provider.fails(&["list"], &[("HCLOUD_TOKEN", &"x".repeat(64))], "unauthorized");

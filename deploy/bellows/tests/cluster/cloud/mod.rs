@@ -23,6 +23,7 @@ use crate::support::dev_cluster::first_line;
 
 /// The address that each test's network namespace has.
 const CONTROLLER_HOST: &str = "203.0.113.1";
+const ARM_POOL: (&str, &str) = ("BELLOWS_POOL_ARCHITECTURE", "arm64");
 const PROGRAMS: [&str; 6] = ["curl", "ip", "nsenter", "python3", "setpriv", "unshare"];
 
 /// All that the providers get. It has no `HOME`, like the controller's unit.
@@ -52,7 +53,7 @@ fn pool_of_guide(heading: &str) -> String {
     let providers = Path::new(env!("CARGO_MANIFEST_DIR")).join("../providers");
     let pool =
         block(&guide("cloud"), heading, "yaml").replace("/usr/share/bellows/providers", &providers.to_string_lossy());
-    pool.replace("max: 20", "min: 1\nmax: 1")
+    pool.replace("max: 20", &format!("min: 1\nmax: 1\narchitecture: {}", bellows_types::Architecture::CURRENT))
 }
 
 /// One of `mocks.py`, on port 5001.
@@ -156,6 +157,7 @@ impl ProviderCaller {
             ("BELLOWS_CLUSTER", "shop"),
             ("BELLOWS_POOL", "burst"),
             ("BELLOWS_POOL_SPOT", "false"),
+            ("BELLOWS_POOL_ARCHITECTURE", "amd64"),
             ("BELLOWS_POOL_CONTROLLERS", "203.0.113.1:7400"),
             ("BELLOWS_ARCHITECTURES", "amd64"),
             ("BELLOWS_STARTUP_SCRIPT", "#!/bin/sh\n"),
