@@ -69,6 +69,7 @@ pub async fn register_image(connection: &mut Connection, name: &str, digest: &st
         tenant: connection.named_tenant(),
         name: name.to_owned(),
         digest: digest.to_owned(),
+        other_digests: Vec::new(),
     };
     connection.call(async |client| client.register_image(request.clone()).await).await.map(drop)
 }

@@ -48,7 +48,7 @@ pub async fn provide_images(
     }
     let listed = cluster_images(connection).await?;
     let mut images = BTreeMap::<&str, Vec<&Image>>::new();
-    listed.iter().for_each(|image| images.entry(short_name(&image.name)).or_default().push(image));
+    listed.images.iter().for_each(|image| images.entry(short_name(&image.name)).or_default().push(image));
     // Prefers what the controller prefers: a loaded image, then the same spelling.
     let find = |name: &str| {
         images.get(short_name(name))?.iter().min_by_key(|image| (!image.source.is_empty(), image.name != name))
@@ -73,7 +73,7 @@ pub async fn provide_images(
             output::message!("note: {} would be built from {}", named.title(), named.build.context);
         }
     } else if !builds.is_empty() {
-        let uploads = build_and_load(&builds, options.flags.builder, connection, globals).await;
+        let uploads = build_and_load(&builds, &listed.architectures, options.flags.builder, connection, globals).await;
         for upload in uploads.map_err(|failure| failure.hint("no app was changed"))? {
             output::message!("{}", image_load::text(&upload));
             digests.extend(
@@ -100,7 +100,7 @@ fn distinct_builds(apps: &[DeclaredApp]) -> Result<Vec<NamedBuild>, Failure> {
         let tags = std::mem::take(&mut build.tags);
         let index = *by_inputs.entry(build.clone()).or_insert(builds.len());
         if index == builds.len() {
-            builds.push(NamedBuild { build, names: Vec::new(), flags: Vec::new() });
+            builds.push(NamedBuild { build, names: Vec::new(), flags: Vec::new(), targets: Vec::new() });
         }
         let known = &mut builds[index];
         known.build.tags.extend(tags.into_iter().filter(|tag| !known.build.tags.contains(tag)).collect::<Vec<_>>());

@@ -14,7 +14,7 @@ use rustix::process::{Resource, getrlimit};
 use super::dockerfile::BuildkitFeature;
 use super::inputs::{self, BuildFiles, flag};
 use super::registries::RegistriesConfig;
-use super::{NamedBuild, file_error};
+use super::{BuildTarget, NamedBuild, file_error};
 use crate::failure::Failure;
 
 /// The builders' default.
@@ -149,7 +149,13 @@ impl Builder {
     }
 
     /// Checks the inputs. A Dockerfile that has to be written goes to `dockerfile`. The command writes the image's id to `id_file`.
-    pub fn build_command(&self, named: &NamedBuild, dockerfile: &Path, id_file: &Path) -> Result<Command, Failure> {
+    pub fn build_command(
+        &self,
+        named: &NamedBuild,
+        target: &BuildTarget,
+        dockerfile: &Path,
+        id_file: &Path,
+    ) -> Result<Command, Failure> {
         let files = BuildFiles::find(&named.build, dockerfile)?;
         let mut command = Command::new(self.name());
         command.arg("build");
@@ -173,6 +179,7 @@ impl Builder {
             command.args(files.ignore_file().map(|path| flag("ignorefile", path)));
             self.add_settings(&mut command);
         }
+        command.args(target.platform.as_ref().map(|platform| flag("platform", platform)));
         command.arg(flag("iidfile", id_file));
         // With a name in the builder's own storage, later builds can use the image in `FROM`.
         command.args(named.names.iter().chain(&named.build.tags).map(|name| flag("tag", local_name(name))));

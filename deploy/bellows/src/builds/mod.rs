@@ -5,6 +5,7 @@
 //! | `apps` | which builds `bellows apply` needs |
 //! | `inputs` | the files and arguments of one build |
 //! | `dockerfile` | the other images and the features that a Dockerfile needs |
+//! | `targets` | the architectures to build for |
 //! | `builder` | the command lines of the three programs |
 //! | `registries` | makes buildah and podman find base images as Docker does |
 //! | `exported_layers` | leaves unchanged layers out of an export |
@@ -17,7 +18,9 @@ mod exported_layers;
 mod inputs;
 mod process;
 mod registries;
+mod targets;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -25,8 +28,11 @@ use std::path::Path;
 use bellows_appfile::ImageBuild;
 use bellows_image::{Error as ImageError, ImageSelector, Store};
 use bellows_proto::operator::{Image, ListImagesRequest};
+use bellows_types::Architecture;
+use bellows_types::capability::ARCHITECTURES;
 use tempfile::TempDir;
 
+use crate::capabilities::LeaderCapabilities;
 use crate::connection::{Connection, UPLOAD_TIMEOUT};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -37,6 +43,7 @@ pub use builder::BuilderFlag;
 use dockerfile::DockerfileNeeds;
 use exported_layers::ExportedLayers;
 use process::BuilderRunner;
+pub use targets::BuildTarget;
 
 /// A build, and the names that its image gets in the cluster.
 #[derive(Debug)]
@@ -46,6 +53,8 @@ pub struct NamedBuild {
     pub names: Vec<String>,
     /// Further flags that all three builders accept, each as one word.
     pub flags: Vec<String>,
+    /// Empty: those of the cluster.
+    pub targets: Vec<BuildTarget>,
 }
 
 impl NamedBuild {
@@ -54,9 +63,44 @@ impl NamedBuild {
     }
 }
 
-pub async fn cluster_images(connection: &mut Connection) -> Result<Vec<Image>, Failure> {
+pub struct ClusterImages {
+    pub images: Vec<Image>,
+    /// Of the nodes and pools. Never empty.
+    pub architectures: BTreeSet<Architecture>,
+}
+
+pub async fn cluster_images(connection: &mut Connection) -> Result<ClusterImages, Failure> {
     let request = ListImagesRequest { tenant: connection.named_tenant() };
-    Ok(connection.call(async |client| client.list_images(request.clone()).await).await?.images)
+    let listed = connection.call(async |client| client.list_images(request.clone()).await).await?;
+    let mut architectures: BTreeSet<_> = listed.architectures.iter().filter_map(|name| name.parse().ok()).collect();
+    if architectures.is_empty() {
+        architectures.insert(Architecture::default());
+    }
+    Ok(ClusterImages { images: listed.images, architectures })
+}
+
+/// One run of the builder.
+struct BuildStep {
+    /// Position of the build in the list.
+    build: usize,
+    target: BuildTarget,
+}
+
+/// Returns all builds for one architecture before those for the next, because a base image's name means its latest build.
+/// This machine's architecture comes last, so that the builder's storage keeps it under those names.
+fn steps(builds: &[NamedBuild], cluster: &BTreeSet<Architecture>) -> Result<Vec<BuildStep>, Failure> {
+    let mut steps = Vec::new();
+    for (build, named) in builds.iter().enumerate() {
+        let targets = BuildTarget::select(&named.targets, &named.build.platforms, cluster);
+        let targets = targets.map_err(|failure| cannot_build(named, failure))?;
+        steps.extend(targets.into_iter().map(|target| BuildStep { build, target }));
+    }
+    steps.sort_by_key(|step| (step.target.architecture == Architecture::CURRENT, step.target.architecture));
+    Ok(steps)
+}
+
+fn cannot_build(build: &NamedBuild, failure: Failure) -> Failure {
+    failure.context(&format!("cannot build {}", build.title()))
 }
 
 /// Returns one upload for each build with names.
@@ -64,33 +108,43 @@ pub async fn cluster_images(connection: &mut Connection) -> Result<Vec<Image>, F
 /// All inputs are checked first, because builds take long. Images are sent last, so that a failed build changes no name in the cluster.
 pub async fn build_and_load(
     builds: &[NamedBuild],
+    cluster: &BTreeSet<Architecture>,
     choice: BuilderFlag,
     connection: &Connection,
     globals: &Globals,
 ) -> Result<Vec<Upload>, Failure> {
+    let (steps, mut connection) = (steps(builds, cluster)?, connection.clone());
+    if steps.iter().any(|step| step.target.architecture != Architecture::Amd64) {
+        LeaderCapabilities::fetch(&mut connection).await?.require(ARCHITECTURES, "an image for arm64")?;
+    }
     let mut runner = BuilderRunner::new()?;
     let folder = temporary_folder()?;
     let features: Vec<_> = builds.iter().map(|named| DockerfileNeeds::of(&named.build).feature).collect();
     let builder = Builder::find(choice, features.iter().flatten().min(), folder.path())?;
-    let failed = |build: &NamedBuild, failure: Failure| failure.context(&format!("cannot build {}", build.title()));
     let mut commands = Vec::new();
-    for (index, build) in builds.iter().enumerate() {
+    for (index, BuildStep { build, target }) in steps.iter().enumerate() {
         let id_file = folder.path().join(format!("{index}.id"));
         let dockerfile = folder.path().join(format!("{index}.Dockerfile"));
-        let command = builder.build_command(build, &dockerfile, &id_file).map_err(|failure| failed(build, failure))?;
-        commands.push((command, id_file));
+        let command = builder.build_command(&builds[*build], target, &dockerfile, &id_file);
+        commands.push((command.map_err(|failure| cannot_build(&builds[*build], failure))?, id_file));
     }
-    let mut ids = Vec::new();
-    for ((build, (command, id_file)), feature) in builds.iter().zip(commands).zip(features) {
-        output::message!("building {} with {}", build.title(), builder.name());
-        runner.run(command).await.map_err(|failure| builder.with_hint(failed(build, failure), feature))?;
-        ids.push(fs::read_to_string(&id_file).map_err(file_error("read the image's id from", &id_file))?);
+
+    let mut results = vec![Vec::new(); builds.len()];
+    for (BuildStep { build, target }, (command, id_file)) in steps.into_iter().zip(commands) {
+        let platform = target.platform.as_ref().map(|platform| format!(" for {platform}")).unwrap_or_default();
+        output::message!("building {}{platform} with {}", builds[build].title(), builder.name());
+        runner.run(command).await.map_err(|failure| {
+            target.with_hint(builder.with_hint(cannot_build(&builds[build], failure), features[build]))
+        })?;
+        let id = fs::read_to_string(&id_file).map_err(file_error("read the image's id from", &id_file))?;
+        results[build].push((target, id));
     }
-    let mut loader = BuiltImageLoader { builder, runner, connection: connection.clone(), globals };
+
+    let mut loader = BuiltImageLoader { builder, runner, connection, globals };
     loader.connection.set_response_timeout(UPLOAD_TIMEOUT);
     let mut uploads = Vec::new();
-    for (build, id) in builds.iter().zip(ids).filter(|(build, _)| !build.names.is_empty()) {
-        let upload = loader.load(id.trim(), &build.names).await;
+    for (build, ids) in builds.iter().zip(results).filter(|(build, _)| !build.names.is_empty()) {
+        let upload = loader.load(ids, &build.names).await;
         uploads.push(upload.map_err(|failure| failure.context(&format!("cannot load {}", build.names.join(", "))))?);
     }
     drop(folder);
@@ -106,20 +160,34 @@ struct BuiltImageLoader<'g> {
 }
 
 impl BuiltImageLoader<'_> {
+    /// Sends the results of one build, and names them as one image.
+    async fn load(&mut self, mut ids: Vec<(BuildTarget, String)>, names: &[String]) -> Result<Upload, Failure> {
+        // The image's digest is that of its first architecture.
+        ids.sort_by_key(|(target, _)| target.architecture);
+        let mut parts = Vec::new();
+        for (target, id) in &ids {
+            parts.push(self.send(id.trim(), target, names).await?);
+        }
+        let upload = parts.into_iter().reduce(Upload::merged).expect("a build has at least one target");
+        let register = image_load::register(&mut self.connection, &upload.image, self.globals);
+        self.runner.unless_interrupted(register).await??;
+        Ok(upload)
+    }
+
     /// Exports the image without the layers of earlier exports. Exports all of it if one of those is needed after all.
-    async fn load(&mut self, id: &str, names: &[String]) -> Result<Upload, Failure> {
+    async fn send(&mut self, id: &str, target: &BuildTarget, names: &[String]) -> Result<Upload, Failure> {
         let mut layers = ExportedLayers::read(image_load::cache_folder("exported-layers"));
         loop {
             let folder = temporary_folder()?;
             self.export(id, folder.path(), &layers).await?;
-            let send = send_export(folder.path(), names, &mut self.connection, self.globals);
+            let send = send_export(folder.path(), target, names, &mut self.connection, self.globals);
             match self.runner.unless_interrupted(send).await? {
                 Ok(upload) => return Ok(upload),
                 Err(ExportError::Image(ImageError::MissingMember { .. })) if !layers.is_empty() => layers.clear(),
                 Err(ExportError::Image(error)) => {
                     return Err(image_load::not_loaded(Path::new("the built image"), &error));
                 }
-                Err(ExportError::Cluster(failure)) => return Err(failure),
+                Err(ExportError::Other(failure)) => return Err(failure),
             }
         }
     }
@@ -141,11 +209,12 @@ const EXPORT: &str = "image";
 
 enum ExportError {
     Image(ImageError),
-    Cluster(Failure),
+    Other(Failure),
 }
 
 async fn send_export(
     folder: &Path,
+    target: &BuildTarget,
     names: &[String],
     connection: &mut Connection,
     globals: &Globals,
@@ -155,10 +224,11 @@ async fn send_export(
     let checked = store.prepare_upload(&folder.join(EXPORT), &ImageSelector::default(), cache.as_deref());
     let mut checked = checked.map_err(ExportError::Image)?;
     let mut image = checked.images.pop().expect("the default selector chooses one image");
+    target.check_result(image.architecture).map_err(ExportError::Other)?;
     image.names = names.to_vec();
-    let blobs = image_load::missing_blobs(connection, &store, &image).await.map_err(ExportError::Cluster)?;
+    let blobs = image_load::missing_blobs(connection, &store, &image).await.map_err(ExportError::Other)?;
     checked.provide(&blobs).map_err(ExportError::Image)?;
-    image_load::upload(connection, &store, image, &blobs, globals).await.map_err(ExportError::Cluster)
+    image_load::upload(connection, &store, image, &blobs, globals).await.map_err(ExportError::Other)
 }
 
 /// Other users cannot read it, because it holds the image.

@@ -52,7 +52,7 @@ impl DevCluster {
         let mut connection = self.start_controllers(config, globals).await?;
         let (address, page) = (self.controllers[0].address(), self.controllers[0].dashboard_address());
         let request = CreateTokenRequest { valid_ms: TOKEN_LIFETIME_MS, ..Default::default() };
-        let token = connection.call(async |client| client.create_token(request).await).await?.token;
+        let token = connection.call(async |client| client.create_token(request.clone()).await).await?.token;
         stop_surviving_ingresses(config).await?;
         let ingresses = addresses::ingress_addresses(&config.nodes);
         for (plan, ingress) in config.nodes.iter().zip(&ingresses) {

@@ -6,7 +6,7 @@ use bellows_appfile::{BuildNetwork, BuildSecret, ImageBuild};
 use clap::Args;
 
 use super::image_load;
-use crate::builds::{self, BuilderFlag, NamedBuild};
+use crate::builds::{self, BuildTarget, BuilderFlag, NamedBuild};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -78,9 +78,9 @@ pub struct ImageBuildArgs {
     #[arg(long = "add-host", value_name = "HOST:ADDRESS")]
     added_hosts: Vec<String>,
 
-    /// Platform of the image, such as linux/amd64; it must be this machine's
-    #[arg(long)]
-    platform: Option<String>,
+    /// linux/amd64, linux/arm64, or both with a comma [default: those of the cluster's nodes and pools]
+    #[arg(long = "platform", value_name = "PLATFORM", value_delimiter = ',', value_parser = BuildTarget::parse)]
+    platforms: Vec<BuildTarget>,
 
     /// Hide the builder's progress
     #[arg(short, long)]
@@ -95,8 +95,8 @@ pub async fn run(arguments: ImageBuildArgs, globals: &Globals) -> Result<(), Fai
     let build = named_build(arguments)?;
     let mut connection = Connection::open(globals)?;
     // An unreachable cluster is reported before the build, which may take minutes.
-    builds::cluster_images(&mut connection).await?;
-    let uploads = builds::build_and_load(&[build], builder, &connection, globals).await?;
+    let cluster = builds::cluster_images(&mut connection).await?;
+    let uploads = builds::build_and_load(&[build], &cluster.architectures, builder, &connection, globals).await?;
     image_load::print(&uploads, false, globals)
 }
 
@@ -125,9 +125,8 @@ fn named_build(arguments: ImageBuildArgs) -> Result<NamedBuild, Failure> {
     let mut flags = Vec::new();
     flags.extend(arguments.ssh.iter().map(|source| format!("--ssh={source}")));
     flags.extend(arguments.added_hosts.iter().map(|entry| format!("--add-host={entry}")));
-    flags.extend(arguments.platform.map(|platform| format!("--platform={platform}")));
     flags.extend(arguments.quiet.then(|| "--quiet".to_owned()));
-    Ok(NamedBuild { build, names: arguments.tags, flags })
+    Ok(NamedBuild { build, names: arguments.tags, flags, targets: arguments.platforms })
 }
 
 /// As in Docker, a name without a value and without a variable keeps the Dockerfile's default.

@@ -15,7 +15,8 @@ const AFTER: &str = "\
 Example:
   bellows image inspect nginx:1.27 -o json | jq .config.config.Env
 
-JSON: {image, digest, source, size_bytes, at_unix_ms, stored, nodes, apps, manifest, config}";
+JSON: {image, digest, manifests: {ARCHITECTURE: DIGEST}, source, size_bytes, at_unix_ms, stored, nodes, apps, manifest, config}. \
+manifest and config are those of one architecture";
 
 /// Labels and paths of the fields that are printed from the image's config.
 const CONFIG_FIELDS: [(&str, &str); 7] = [
@@ -74,6 +75,7 @@ fn lines(details: ImageDetails) -> Vec<(&'static str, String)> {
     let mut lines = vec![
         ("image", details.image.image),
         ("digest", details.image.digest),
+        ("platforms", list(details.image.manifests.keys().map(|name| format!("linux/{name}")).collect())),
         ("source", details.image.source.unwrap_or_else(|| "loaded from a file".to_owned())),
         ("size", units::show_bytes(details.image.size_bytes)),
         ("layers", details.manifest["layers"].as_array().map_or(0, Vec::len).to_string()),

@@ -6,13 +6,15 @@ use std::path::{Path, PathBuf};
 use bellows_image::{Blob, Digest, Error as ImageError, ImageSelector, ImageUpload, LoadedImage, Store};
 use bellows_proto::operator::put_blob_request::Body;
 use bellows_proto::operator::{MissingBlobsRequest, PutBlobRequest, RegisterImageRequest};
-use bellows_types::error_chain;
+use bellows_types::capability::ARCHITECTURES;
+use bellows_types::{Architecture, error_chain};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::capabilities::LeaderCapabilities;
 use crate::connection::{Connection, UPLOAD_TIMEOUT};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -20,7 +22,7 @@ use crate::{output, units};
 
 const AFTER: &str = "\
 PATH is an OCI layout (a folder or a tar archive, as written by umoci, buildah and skopeo) or a `docker save` archive, also compressed \
-with gzip or zstd. All digests and layers are checked before anything is sent. Blobs that the cluster has are not sent again.
+with gzip or zstd. An image is loaded for amd64 and arm64, as far as PATH has them. All digests and layers are checked before anything is sent. Blobs that the cluster has are not sent again.
 
 Examples:
   bellows image load ./web-layout --name web:1.2
@@ -28,7 +30,7 @@ Examples:
   docker save web:1.2 db:7 | zstd > both.tar.zst && bellows image load both.tar.zst --all
   bellows image load both.tar.zst --pick db:7 --name shop/db:7
 
-JSON: {image, names, digest, layers, size_bytes, unpacked_bytes, sent_blobs, sent_bytes}; with --all a list of these";
+JSON: {image, names, digest, architectures, layers, size_bytes, unpacked_bytes, sent_blobs, sent_bytes}; with --all a list of these";
 
 /// Bytes of one message. gRPC's usual limit is 4 MiB.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -68,21 +70,51 @@ pub async fn run(arguments: ImageLoadArgs, globals: &Globals) -> Result<(), Fail
     connection.set_response_timeout(UPLOAD_TIMEOUT);
     let mut uploads = Vec::new();
     for image in &checked.images {
-        let blobs = missing_blobs(&mut connection, &checked.store, image).await?;
+        let image = as_the_cluster_takes_it(&mut connection, image.clone()).await?;
+        let blobs = missing_blobs(&mut connection, &checked.store, &image).await?;
         checked.provide(&blobs).map_err(|error| not_loaded(&arguments.path, &error))?;
-        uploads.push(upload(&mut connection, &checked.store, image.clone(), &blobs, globals).await?);
+        let upload = upload(&mut connection, &checked.store, image, &blobs, globals).await?;
+        register(&mut connection, &upload.image, globals).await?;
+        uploads.push(upload);
     }
     print(&uploads, arguments.all, globals)
 }
 
-/// An image that the cluster has now, and how much of it was sent.
+/// An earlier controller takes every image for amd64.
+async fn as_the_cluster_takes_it(connection: &mut Connection, mut image: LoadedImage) -> Result<LoadedImage, Failure> {
+    if is_only_amd64(&image) {
+        return Ok(image);
+    }
+    let capabilities = LeaderCapabilities::fetch(connection).await?;
+    if image.architecture != Architecture::Amd64.name() {
+        capabilities.require(ARCHITECTURES, "an image for arm64")?;
+    } else if !capabilities.has(ARCHITECTURES) {
+        output::message!("warning: the controller is too old for arm64, so only the image for amd64 is loaded");
+        image.others.clear();
+    }
+    Ok(image)
+}
+
+fn is_only_amd64(image: &LoadedImage) -> bool {
+    image.all().all(|one| one.architecture == Architecture::Amd64.name())
+}
+
+/// An image whose blobs the cluster has now, and how much of it was sent.
 pub struct Upload {
     pub image: LoadedImage,
     blobs: usize,
     bytes: u64,
 }
 
-/// Sends the blobs, then registers the image's names.
+impl Upload {
+    /// Adds the same image for a further architecture.
+    pub fn merged(mut self, other: Self) -> Self {
+        self.image.others.push(other.image);
+        Self { image: self.image, blobs: self.blobs + other.blobs, bytes: self.bytes + other.bytes }
+    }
+}
+
+/// Sends the blobs.
 pub async fn upload(
     connection: &mut Connection,
     store: &Store,
@@ -91,8 +123,13 @@ pub async fn upload(
     globals: &Globals,
 ) -> Result<Upload, Failure> {
     let bytes = send(connection, store, blobs, globals).await?;
+    Ok(Upload { image, blobs: blobs.len(), bytes })
+}
+
+/// Registers the names of an uploaded image.
+pub async fn register(connection: &mut Connection, image: &LoadedImage, globals: &Globals) -> Result<(), Failure> {
     for name in &image.names {
-        let request = registration(connection, name, &image);
+        let request = registration(connection, name, image);
         let registered = connection.call(async |client| client.register_image(request.clone()).await).await?;
         for tenant in registered.hidden_in.iter().filter(|_| !globals.json()) {
             output::message!(
@@ -103,11 +140,16 @@ pub async fn upload(
             super::access::warn_if_shared("image", &registered.tenant, globals);
         }
     }
-    Ok(Upload { image, blobs: blobs.len(), bytes })
+    Ok(())
 }
 
 fn registration(connection: &Connection, name: &str, image: &LoadedImage) -> RegisterImageRequest {
-    RegisterImageRequest { tenant: connection.named_tenant(), name: name.to_owned(), digest: image.digest.to_string() }
+    RegisterImageRequest {
+        tenant: connection.named_tenant(),
+        name: name.to_owned(),
+        digest: image.digest.to_string(),
+        other_digests: image.others.iter().map(|other| other.digest.to_string()).collect(),
+    }
 }
 
 /// Loads the selected images into a temporary store, which verifies them.
@@ -198,7 +240,10 @@ pub async fn missing_blobs(
     store: &Store,
     image: &LoadedImage,
 ) -> Result<Vec<Blob>, Failure> {
-    let mut blobs = store.manifest_blobs(&image.digest).map_err(|error| Failure::from_error(&error))?;
+    let mut blobs = Vec::new();
+    for one in image.all() {
+        blobs.extend(store.manifest_blobs(&one.digest).map_err(|error| Failure::from_error(&error))?);
+    }
     let sizes: std::collections::BTreeMap<_, _> = blobs.iter().map(|blob| (blob.digest, blob.bytes)).collect();
     let request = MissingBlobsRequest {
         digests: blobs.iter().map(|blob| blob.digest.to_string()).collect(),
@@ -284,8 +329,9 @@ fn as_json(Upload { image, blobs, bytes }: &Upload) -> serde_json::Value {
         "image": image.names.first(),
         "names": image.names,
         "digest": image.digest.to_string(),
+        "architectures": image.all().map(|one| one.architecture).collect::<Vec<_>>(),
         "layers": image.layers,
-        "size_bytes": image.bytes,
+        "size_bytes": image.all().map(|one| one.bytes).sum::<u64>(),
         "unpacked_bytes": image.unpacked_bytes,
         "sent_blobs": blobs,
         "sent_bytes": bytes,
@@ -297,5 +343,9 @@ pub fn text(Upload { image, blobs, bytes }: &Upload) -> String {
         0 => "the cluster had all of it".to_owned(),
         count => format!("sent {count} blobs, {}", units::show_bytes(*bytes)),
     };
-    format!("{} loaded: {}, {} layers, {sent}", image.names.join(", "), image.digest, image.layers)
+    let architectures = match is_only_amd64(image) {
+        true => String::new(),
+        false => format!(" for {}", image.all().map(|one| one.architecture).collect::<Vec<_>>().join(" and ")),
+    };
+    format!("{} loaded{architectures}: {}, {} layers, {sent}", image.names.join(", "), image.digest, image.layers)
 }

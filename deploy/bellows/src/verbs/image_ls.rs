@@ -15,7 +15,7 @@ const AFTER: &str = "\
 Example:
   bellows image ls -o json | jq -r '.[] | .image + \" \" + .digest'
 
-JSON: a list of {image, tenant, digest, source, size_bytes, at_unix_ms}. source is null for a loaded image";
+JSON: a list of {image, tenant, digest, manifests: {ARCHITECTURE: DIGEST}, source, size_bytes, at_unix_ms}. source is null for a loaded image";
 
 /// Length of the digests in the table.
 const SHORT_DIGEST: usize = "sha256:".len() + 12;
@@ -37,7 +37,7 @@ pub async fn run(arguments: ImageLsArgs, globals: &Globals) -> Result<(), Failur
     if globals.json() {
         return output::json(&images);
     }
-    let mut table = Table::new(&["IMAGE", "DIGEST", ">SIZE", "SOURCE"]);
+    let mut table = Table::new(&["IMAGE", "DIGEST", ">SIZE", "SOURCE", "ARCH"]);
     for image in images {
         let digest = image.digest.get(..SHORT_DIGEST).unwrap_or(&image.digest).to_owned();
         table.row(vec![
@@ -45,6 +45,7 @@ pub async fn run(arguments: ImageLsArgs, globals: &Globals) -> Result<(), Failur
             digest,
             units::show_bytes(image.size_bytes),
             image.source.unwrap_or_else(|| "loaded".to_owned()),
+            image.manifests.into_keys().collect::<Vec<_>>().join(","),
         ]);
     }
     scope.print(&table, "images", "`bellows image pull NAME` or `bellows image load PATH` adds one.")

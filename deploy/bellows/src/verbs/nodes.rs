@@ -21,7 +21,7 @@ Examples:
   bellows nodes -o json | jq -r '.[] | select(.ready) | .node'
 
 JSON: a list of {id, node, ready, liveness: up|unknown|down, state: active|cordoned|draining, replicas, load_permille, load_age_ms, \
-pressure_permille, headroom, limited_by, capacity: {cpu_milli, memory_bytes}, used, declared, labels, version, link_address, \
+pressure_permille, headroom, limited_by, capacity: {cpu_milli, memory_bytes}, used, declared, labels, version, architecture: amd64|arm64, link_address, \
 broken_links: [{from, cause}]}";
 
 /// List nodes with their load
@@ -46,8 +46,18 @@ pub async fn run(arguments: NodesArgs, globals: &Globals) -> Result<(), Failure>
 }
 
 fn table(nodes: &[NodeView]) -> Result<(), Failure> {
-    let mut table =
-        Table::new(&["NODE", "STATE", ">REPLICAS", ">LOAD", ">CPU", ">MEMORY", ">DECLARED", "VERSION", "LABELS"]);
+    let mut table = Table::new(&[
+        "NODE",
+        "STATE",
+        ">REPLICAS",
+        ">LOAD",
+        ">CPU",
+        ">MEMORY",
+        ">DECLARED",
+        "VERSION",
+        "ARCH",
+        "LABELS",
+    ]);
     for node in nodes {
         let labels: Vec<String> = node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         table.row(vec![
@@ -62,6 +72,7 @@ fn table(nodes: &[NodeView]) -> Result<(), Failure> {
             format!("{}/{}", units::show_bytes(node.used.memory_bytes), units::show_bytes(node.capacity.memory_bytes)),
             format!("{} {}", units::show_cpu(node.declared.cpu_milli), units::show_bytes(node.declared.memory_bytes)),
             node.version.clone(),
+            node.architecture.clone().unwrap_or_default(),
             labels.join(" "),
         ]);
     }

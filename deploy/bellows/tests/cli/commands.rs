@@ -98,6 +98,7 @@ pub fn some_replicas() -> Vec<Replica> {
 pub fn some_nodes() -> Vec<Node> {
     let resources = |cpu_milli, memory_bytes| Some(Resources { cpu_milli, memory_bytes });
     let up = Node {
+        architecture: "amd64".to_owned(),
         headroom: None,
         id: 1,
         name: "n1".to_owned(),

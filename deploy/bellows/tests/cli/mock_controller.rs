@@ -369,9 +369,9 @@ impl Operator for MockService {
             digest: changed(1).image_digest,
             size_bytes: 5 << 20,
             at_unix_ms: 1_700_000_000_000,
-            tenant: String::new(),
+            ..Image::default()
         };
-        Ok(Response::new(ListImagesResponse { images: vec![image] }))
+        Ok(Response::new(ListImagesResponse { images: vec![image], architectures: Vec::new() }))
     }
 
     type PullImageStream = tokio_stream::Empty<Result<PullProgress, Status>>;

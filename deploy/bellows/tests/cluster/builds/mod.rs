@@ -1,6 +1,8 @@
 //! Builds images with the real buildah and podman, and with a mock of Docker.
 
 mod apps;
+#[cfg(target_arch = "x86_64")]
+mod architectures;
 mod docker;
 
 use std::io::{BufRead, BufReader};
