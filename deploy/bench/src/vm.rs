@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bellows_cli::failure::Failure;
-use bellows_vm::{Acceleration, Initramfs, Machine, Missing, kernel, qemu};
+use bellows_vm::{Acceleration, Hardware, Initramfs, Machine, Missing, kernel, qemu};
 
 use super::rows::{Row, quantile};
 
@@ -49,7 +49,16 @@ fn machine(program: &Path) -> Result<Result<Machine, Missing>, Failure> {
     let initramfs = Initramfs::new().file("init", 0o755, &program).finish();
     let acceleration = Acceleration::offered();
     let command_line = "-- print 1".to_owned();
-    Ok(Ok(Machine { qemu, kernel, initramfs, acceleration, memory_mib: 128, cpus: 1, command_line }))
+    Ok(Ok(Machine {
+        hardware: Hardware::X86,
+        qemu,
+        kernel,
+        initramfs,
+        acceleration,
+        memory_mib: 128,
+        cpus: 1,
+        command_line,
+    }))
 }
 
 /// Returns the kind of execution and the milliseconds of each run.

@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 /// loader.
 const OWN: &str = "/var/cache/bellows/vm/boot";
 
+/// `simulations/vm/arm64` unpacks Debian's kernel, libraries and tools for Arm here.
+pub(crate) const ARM_ROOT: &str = "/var/cache/bellows/vm/arm64";
+
 /// Environment variable that names a kernel image.
 const VARIABLE: &str = "BELLOWS_VM_KERNEL";
 
@@ -20,15 +23,32 @@ pub enum Missing {
     Busybox,
     #[error("virtual machines are supported on x86-64 only")]
     Architecture,
+    #[error("install qemu-system-arm, and run `simulations/vm/arm64`")]
+    ArmPackages,
 }
 
 pub fn qemu() -> Result<PathBuf, Missing> {
     if !cfg!(target_arch = "x86_64") {
         return Err(Missing::Architecture);
     }
+    program("qemu-system-x86_64").ok_or(Missing::Packages)
+}
+
+/// Returns qemu and the kernel for an Arm machine.
+pub(crate) fn for_arm() -> Result<(PathBuf, PathBuf), Missing> {
+    program("qemu-system-aarch64").zip(newest(&Path::new(ARM_ROOT).join("boot"))).ok_or(Missing::ArmPackages)
+}
+
+/// Returns a program of the Debian packages for Arm.
+pub fn arm_program(name: &str) -> Result<PathBuf, Missing> {
+    let mut paths =
+        ["bin", "sbin", "usr/bin", "usr/sbin"].into_iter().map(|folder| Path::new(ARM_ROOT).join(folder).join(name));
+    paths.find(|path| path.is_file()).ok_or(Missing::ArmPackages)
+}
+
+fn program(name: &str) -> Option<PathBuf> {
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/bin:/usr/local/bin";
-    let programs = path.split(':').map(|folder| Path::new(folder).join("qemu-system-x86_64"));
-    programs.into_iter().find(|program| program.is_file()).ok_or(Missing::Packages)
+    path.split(':').map(|folder| Path::new(folder).join(name)).find(|program| program.is_file())
 }
 
 /// Returns the kernel image named by `BELLOWS_VM_KERNEL`, or the newest cloud kernel that is installed or was fetched.

@@ -1,5 +1,5 @@
 //! A Linux guest with busybox, kernel modules, cgroup v2 only, a file system in memory at `/tmp`, and programs of this
-//! machine with their libraries. It runs one script.
+//! machine with their libraries, or programs for Arm. It runs one script.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::{Acceleration, ConsoleOutput, Error, Initramfs, Machine, Missing, kernel, modules, qemu};
+use crate::find::{ARM_ROOT, for_arm};
+use crate::{
+    Acceleration, ConsoleOutput, Error, Hardware, Initramfs, Machine, Missing, arm_program, kernel, modules, qemu,
+};
 
 /// Modules that containers need, unless they are built in. `brd` is the disk in memory.
 const MODULES: [&str; 36] = [
@@ -58,6 +61,7 @@ const END: &str = "the script has ended with ";
 /// Builds the initramfs.
 #[derive(Debug)]
 pub struct Guest {
+    hardware: Hardware,
     qemu: PathBuf,
     kernel: PathBuf,
     initramfs: Initramfs,
@@ -86,8 +90,38 @@ pub enum PackError {
 
 impl Guest {
     pub fn new() -> Result<Self, PackError> {
-        let (qemu, kernel) = (qemu()?, kernel()?);
-        let busybox = fs::read(busybox().ok_or(Missing::Busybox)?).map_err(unreadable(Path::new("busybox")))?;
+        Self::with_busybox(Hardware::X86, (qemu()?, kernel()?), &busybox().ok_or(Missing::Busybox)?)
+    }
+
+    /// Returns an Arm guest. It has all libraries of its Debian packages, because `ldd` cannot read its programs.
+    pub fn arm() -> Result<Self, PackError> {
+        let mut guest = Self::with_busybox(Hardware::Arm, for_arm()?, &arm_program("busybox")?)?;
+        // The packages use both /lib and /usr/lib, which are one folder on an installed system.
+        for folder in ["lib", "lib/aarch64-linux-gnu"] {
+            let sources = [Path::new(ARM_ROOT).join(folder), Path::new(ARM_ROOT).join("usr").join(folder)];
+            for source in sources.iter().filter(|source| source.exists()) {
+                guest.pack_libraries(source, folder).map_err(unreadable(source))?;
+            }
+        }
+        Ok(guest)
+    }
+
+    fn pack_libraries(&mut self, source: &Path, folder: &str) -> io::Result<()> {
+        for entry in fs::read_dir(source)? {
+            let entry = entry?;
+            let path = format!("{folder}/{}", entry.file_name().display());
+            if entry.file_type()?.is_symlink() {
+                let target = fs::read_link(entry.path())?;
+                self.initramfs = std::mem::take(&mut self.initramfs).link(&path, &target.to_string_lossy());
+            } else if entry.file_type()?.is_file() {
+                self.pack(path.into(), &fs::read(entry.path())?);
+            }
+        }
+        Ok(())
+    }
+
+    fn with_busybox(hardware: Hardware, (qemu, kernel): (PathBuf, PathBuf), busybox: &Path) -> Result<Self, PackError> {
+        let busybox = fs::read(busybox).map_err(unreadable(busybox))?;
         let mut initramfs = Initramfs::new();
         for (folder, mode) in [
             ("mnt", 0o755),
@@ -103,7 +137,7 @@ impl Guest {
         initramfs = initramfs.file("init", 0o755, INIT.as_bytes()).file("bin/busybox", 0o755, &busybox);
         initramfs = initramfs.file("etc/passwd", 0o644, b"root:x:0:0:root:/root:/bin/sh\n");
         initramfs = initramfs.file("etc/group", 0o644, b"root:x:0:\n");
-        let guest = Self { qemu, kernel, initramfs, packed: BTreeSet::new() };
+        let guest = Self { hardware, qemu, kernel, initramfs, packed: BTreeSet::new() };
         guest.with_modules()
     }
 
@@ -121,6 +155,13 @@ impl Guest {
 
     /// Adds a program without its debug symbols and the libraries it needs, at the same paths.
     pub fn program(mut self, path: &Path) -> Result<Self, PackError> {
+        if self.hardware == Hardware::Arm {
+            let content = fs::read(path).map_err(unreadable(path))?;
+            // Debian's programs come before busybox's tools of the same name there.
+            let is_tool = path.starts_with(ARM_ROOT);
+            let tool = path.file_name().filter(|_| is_tool).map(|name| Path::new("/usr/sbin").join(name));
+            return Ok(self.file(tool.as_deref().unwrap_or(path), 0o755, &content));
+        }
         for library in libraries(path).map_err(unreadable(path))? {
             let content = fs::read(&library).map_err(unreadable(&library))?;
             self.pack(library, &content);
@@ -145,11 +186,12 @@ impl Guest {
 
     /// Boots the guest, runs `script` as root with busybox's shell and waits for its end.
     pub fn run(self, script: &str, limit: Duration) -> Result<GuestRun, Error> {
-        let Self { qemu, kernel, initramfs, .. } = self;
+        let Self { hardware, qemu, kernel, initramfs, .. } = self;
         let initramfs = initramfs.file("run/script", 0o644, script.as_bytes()).finish();
         let acceleration = Acceleration::Software;
         let command_line = "cgroup_no_v1=all random.trust_cpu=on mitigations=off nokaslr tsc=reliable".to_owned();
-        let machine = Machine { qemu, kernel, initramfs, acceleration, memory_mib: 1536, cpus: 2, command_line };
+        let machine =
+            Machine { hardware, qemu, kernel, initramfs, acceleration, memory_mib: 1536, cpus: 2, command_line };
         let printed = machine.run(END, limit)?;
         let last = printed.console.last().map_or("", String::as_str);
         let code = last.rsplit(END).next().and_then(|code| code.trim().parse().ok()).unwrap_or(-1);

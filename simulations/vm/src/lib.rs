@@ -1,5 +1,5 @@
 //! Boots small virtual machines from an initramfs, Debian's cloud kernel and qemu. `bellows bench launch` compares their start with that
-//! of a container. Tests use them for kernels and cgroup hierarchies that this machine does not have.
+//! of a container. Tests use them for kernels, cgroup hierarchies and processors that this machine does not have.
 //!
 //! ```text
 //! Initramfs (cpio) ─┐
@@ -15,7 +15,7 @@ mod initramfs;
 mod machine;
 mod modules;
 
-pub use find::{Missing, kernel, qemu};
+pub use find::{Missing, arm_program, kernel, qemu};
 pub use guest::{Guest, GuestRun, PackError};
 pub use initramfs::Initramfs;
-pub use machine::{Acceleration, ConsoleOutput, Error, Machine};
+pub use machine::{Acceleration, ConsoleOutput, Error, Hardware, Machine};

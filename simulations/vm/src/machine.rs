@@ -64,8 +64,17 @@ impl Acceleration {
     }
 }
 
+/// The emulated hardware, which must suit the qemu program and the kernel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hardware {
+    X86,
+    /// With the processor core of AWS Graviton2 and Ampere Altra.
+    Arm,
+}
+
 #[derive(Debug, Clone)]
 pub struct Machine {
+    pub hardware: Hardware,
     pub qemu: PathBuf,
     pub kernel: PathBuf,
     /// A finished [`crate::Initramfs`].
@@ -101,10 +110,14 @@ impl Machine {
     }
 
     fn command(&self) -> Command {
-        let append = format!("console=ttyS0 quiet panic=-1 {}", self.command_line);
+        let (model, console): (&[&str], _) = match self.hardware {
+            Hardware::X86 => (&["-machine", "q35"], "ttyS0"),
+            Hardware::Arm => (&["-machine", "virt", "-cpu", "neoverse-n1"], "ttyAMA0"),
+        };
+        let append = format!("console={console} quiet panic=-1 {}", self.command_line);
         let (memory, cpus) = (self.memory_mib.to_string(), self.cpus.to_string());
         let mut command = Command::new(&self.qemu);
-        command.args(["-machine", "q35", "-accel", self.acceleration.argument(), "-m", &memory, "-smp", &cpus]);
+        command.args(model).args(["-accel", self.acceleration.argument(), "-m", &memory, "-smp", &cpus]);
         command.args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-serial", "stdio"]);
         command.arg("-kernel").arg(&self.kernel).args(["-append", &append]);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -2,7 +2,7 @@
 
 use bellows_runtime::ContainerSpec;
 use bellows_runtime::launch::Protection;
-use libc::{EACCES, EINVAL, ENOENT, ENOSYS, EPERM, ESRCH, SIGSYS};
+use libc::{EACCES, EINVAL, ENOENT, ENOSYS, EPERM, ESRCH};
 
 use AttemptResult::{Killed, NotStarted, Nothing, Refused};
 use Control::{InMachine, Outside, Without};
@@ -93,7 +93,8 @@ pub const ATTEMPTS: &[Attempt] = &[
     row("vsock", &["vsock"], Refused(EPERM), Without(&[Filter])),
     row("kernel_cryptography", &["kernel_cryptography"], Refused(EPERM), Without(&[Filter])),
     row("clone3_user", &["clone3_user"], Refused(ENOSYS), Without(&[Filter])),
-    row("other_architecture", &["other_architecture"], Killed(SIGSYS), Without(&[Filter])),
+    #[cfg(target_arch = "x86_64")]
+    row("other_architecture", &["other_architecture"], Killed(libc::SIGSYS), Without(&[Filter])),
     row("setns", &["setns"], Refused(EPERM), Without(&[Filter, Capabilities])),
     row("mount_tmpfs", &["mount_tmpfs"], Refused(EPERM), Without(&[Filter, Capabilities])),
     row("fsopen", &["fsopen"], Refused(EPERM), Without(&[Filter, Capabilities])),
@@ -109,6 +110,7 @@ pub const ATTEMPTS: &[Attempt] = &[
     row("kernel_log", &["kernel_log"], Refused(EPERM), Without(&[Filter, Capabilities, UserNamespace])),
     row("swapon", &["swapon"], Refused(EPERM), Without(&[Filter, Capabilities, UserNamespace])),
     row("vhangup", &["vhangup"], Refused(EPERM), Without(&[Filter, Capabilities, UserNamespace])),
+    #[cfg(target_arch = "x86_64")]
     row("ports", &["ports"], Refused(EPERM), InMachine(&[Filter, Capabilities, UserNamespace])),
     row("set_clock", &["set_clock"], Refused(EPERM), Without(&[Capabilities, UserNamespace])),
     row("release_agent", &["mount_cgroup", "memory"], Refused(EPERM), Without(&[Filter, Capabilities, UserNamespace]))

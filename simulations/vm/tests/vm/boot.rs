@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bellows_testkit::needs;
-use bellows_vm::{Acceleration, Error, Initramfs, Machine, kernel, qemu};
+use bellows_vm::{Acceleration, Error, Hardware, Initramfs, Machine, kernel, qemu};
 
 /// Emulation takes 3 s on an idle machine and up to a minute under load.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -28,7 +28,7 @@ fn machine(init: &str) -> Machine {
     let initramfs = initramfs.file("etc/deep/secret", 0o640, b"hush").finish();
     let command_line = "bellows.word=7".to_owned();
     let acceleration = Acceleration::Software;
-    Machine { qemu, kernel, initramfs, acceleration, memory_mib: 256, cpus: 1, command_line }
+    Machine { hardware: Hardware::X86, qemu, kernel, initramfs, acceleration, memory_mib: 256, cpus: 1, command_line }
 }
 
 #[test]

@@ -30,6 +30,18 @@ impl BuiltPackage {
             Some(path) => std::fs::read_to_string(path).expect("`deploy/test` has written it"),
             None => Self::ask_cargo(),
         };
+        Self::in_messages(package, &text)
+    }
+
+    /// Ignores the test unless the package was built for Arm.
+    pub fn for_arm(package: &str) -> Self {
+        let Some(path) = env::var_os("BELLOWS_ARM_BUILD_MESSAGES") else {
+            needs::missing("nothing was built for Arm; `deploy/test --slow --test vm` does that")
+        };
+        Self::in_messages(package, &std::fs::read_to_string(path).expect("`deploy/test` has written it"))
+    }
+
+    fn in_messages(package: &str, text: &str) -> Self {
         let messages = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let own = messages.filter(|message| message["package_id"].as_str().and_then(package_name) == Some(package));
         Self { executables: own.filter_map(executable).collect() }

@@ -172,7 +172,7 @@ fn bellows() -> PathBuf {
     BuiltPackage::of("bellows").program("bellows").to_owned()
 }
 
-fn expect(guest: Guest, script: &str, lines: &[&str]) {
+pub fn expect(guest: Guest, script: &str, lines: &[&str]) {
     let ran = guest.run(script, LIMIT).unwrap_or_else(|error| panic!("{error}"));
     println!("{}", ran.printed.console.join("\n"));
     let missing: Vec<&&str> =

@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate bellows_testkit;
 
+mod arm;
 mod boot;
 mod built;
 mod executable;

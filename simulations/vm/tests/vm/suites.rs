@@ -1,4 +1,4 @@
-//! Runs the runtime's tests with Debian 12's kernel and cgroup v2 only, in an emulated machine.
+//! Runs the runtime's tests with Debian 12's kernel and cgroup v2 only, in an emulated machine: on x86-64 and on Arm.
 //!
 //! To add a module of `runtime/tests/runtime`, add its name to [`SHORT_SUITES`] or [`LONG_SUITES`]. The tests see the
 //! variable [`INSIDE`]: it permits tests that could harm their machine, and extends timeouts, because system calls take
@@ -9,13 +9,16 @@ use std::time::Duration;
 
 use crate::built::{BuiltPackage, guest, packed};
 use bellows_testkit::needs;
-use bellows_vm::{Guest, GuestRun};
+use bellows_vm::{Guest, GuestRun, arm_program};
 
 /// Integration tests of `bellows-runtime` about cgroups and restarts. They run with every change, because users have
 /// cgroup v2 and older kernels.
 const SHORT_SUITES: [&str; 6] = ["hierarchy", "limits", "oom_scores", "settings", "standby", "stacks::restarts"];
 
 const LONG_SUITES: [&str; 6] = ["stacks", "firewall", "shortages", "execute", "containers", "escape"];
+
+/// The others that run on Arm. `faults` reads the registers of x86-64, and the rest need files or programs of this machine.
+const FURTHER_ARM_SUITES: [&str; 4] = ["adoption", "signals", "reproducible", "volume_hosts"];
 
 const INSIDE: &str = "BELLOWS_IN_VM=1";
 
@@ -48,10 +51,34 @@ fn volumes_grow_while_they_are_mounted() {
     assert!(console.contains(" 0 ignored;"), "every test runs in the guest");
 }
 
-/// Runs a script, then these modules one after the other in one guest, and returns its console.
+#[test(slow)]
+fn the_tests_of_cgroups_pass_on_arm() {
+    let console = run_on_arm("", &SHORT_SUITES);
+    assert_eq!(console.matches(" 0 ignored;").count(), SHORT_SUITES.len(), "every test runs in the guest");
+}
+
+#[test(slow)]
+fn the_other_tests_of_the_runtime_pass_on_arm() {
+    run_on_arm("", &LONG_SUITES);
+}
+
+#[test(slow)]
+fn volumes_and_signals_work_on_arm() {
+    run_on_arm(EXT4_TEMPORARY_FOLDER, &[&FURTHER_ARM_SUITES[..], &["volume_files"]].concat());
+}
+
 fn run_suites(preparation: &str, names: &[&str]) -> String {
-    let (guest, tools) = (guest(), TOOLS.map(needs::program));
-    let runtime = BuiltPackage::of("bellows-runtime");
+    run_in(guest(), &TOOLS.map(needs::program), &BuiltPackage::of("bellows-runtime"), preparation, names)
+}
+
+fn run_on_arm(preparation: &str, names: &[&str]) -> String {
+    let runtime = BuiltPackage::for_arm("bellows-runtime");
+    let tools = TOOLS.map(|name| arm_program(name).unwrap_or_else(|missing| needs::missing(missing)));
+    run_in(packed(Guest::arm()), &tools, &runtime, preparation, names)
+}
+
+/// Runs a script, then these modules one after the other in one guest, and returns its console.
+fn run_in(guest: Guest, tools: &[PathBuf], runtime: &BuiltPackage, preparation: &str, names: &[&str]) -> String {
     let tests = runtime.test("runtime");
     let programs = [tests, runtime.program("bellows-launcher")].into_iter();
     let mut programs = programs.chain(tools.iter().map(PathBuf::as_path));
