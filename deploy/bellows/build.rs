@@ -21,6 +21,7 @@ fn main() -> io::Result<()> {
     let libraries = ["libc.a", "libm.a", "libgcc_eh.a"].map(find_library);
     if let [Some(c), Some(m), Some(unwinder)] = &libraries
         && has_single_archive()
+        && has_small_offset_table()
     {
         [c, m, unwinder].iter().for_each(|path| println!("cargo:rerun-if-changed={}", path.display()));
         let dir = PathBuf::from(env::var_os("OUT_DIR").ok_or(io::ErrorKind::NotFound)?);
@@ -74,6 +75,13 @@ fn linker_reads_scripts() -> bool {
 fn has_single_archive() -> bool {
     let gnu = env::var_os("CARGO_CFG_TARGET_ENV").is_some_and(|kind| kind == "gnu");
     gnu && find_library("libpthread.so").is_none()
+}
+
+/// On Arm, the code in Debian's `libc.a` reaches only the first 4,096 entries of the global offset table. Position-independent Rust code needs
+/// more than that. GNU ld then fails, and LLD makes an executable that crashes at its start.
+fn has_small_offset_table() -> bool {
+    env::var_os("CARGO_CFG_TARGET_ARCH").is_none_or(|architecture| architecture != "aarch64")
+        || env::var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("relocation-model=static"))
 }
 
 /// Returns the C compiler for the target. The system's own has only the archives of the machine that builds.
