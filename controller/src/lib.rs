@@ -12,7 +12,7 @@
 //!
 //! `peers/` connects the members, `api/gate` checks each call and sends it to the leader, and `group/` changes the members.
 //! `images/` resolves, stores and replicates images. `calls` reaches the agents, and `tasks/` runs the slow work that the core orders.
-//! `bootstrap/` gives new servers their start-up script and the executable.
+//! `api/bootstrap/` gives new servers their start-up script and the executable.
 //! `api/dashboard` provides the dashboard with its data, and `diagnosis/` finds what needs attention.
 //!
 //! `threads` says what runs where. All decisions about nodes and replicas are made in the core.
@@ -20,7 +20,6 @@
 mod admin_credential;
 mod api;
 mod auth;
-mod bootstrap;
 mod calls;
 mod certificates;
 mod clock;
@@ -32,6 +31,7 @@ mod convert;
 mod diagnosis;
 mod driver;
 mod error;
+mod executables;
 mod group;
 mod history;
 mod identity;

@@ -8,11 +8,11 @@ use tokio::sync::watch;
 
 use crate::admin_credential::AdminCredential;
 use crate::api::Pacer;
-use crate::bootstrap::{DownloadSlots, NodeExecutables};
 use crate::calls::CallHub;
 use crate::certificates::CertificateHub;
 use crate::clock::Clock;
 use crate::driver::Handle;
+use crate::executables::NodeExecutables;
 use crate::group::GroupService;
 use crate::history::History;
 use crate::identity::MemberIdentity;
@@ -34,7 +34,6 @@ pub(crate) struct Services {
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) uploads: Uploads,
     pub(crate) executables: Arc<NodeExecutables>,
-    pub(crate) downloads: DownloadSlots,
     pub(crate) certificates: CertificateHub,
     pub(crate) addresses: watch::Receiver<MemberAddresses>,
     pub(crate) pacer: Arc<Pacer>,

@@ -16,13 +16,13 @@ use tokio::task::JoinHandle;
 
 use crate::admin_credential::AdminCredential;
 use crate::auth::{AuthorityError, Identity, RenewingCertificate};
-use crate::bootstrap::NodeExecutables;
 use crate::calls::CallHub;
 use crate::clock::Clock;
 use crate::config::{ControllerConfig, host_and_port};
 use crate::consensus::{Consensus, RAFT_TICK, Writer};
 use crate::driver::{self, DriverParts, Metrics, TaskOrder};
 use crate::error::{ControllerError, StartError};
+use crate::executables::NodeExecutables;
 use crate::group::GroupService;
 use crate::history::History;
 use crate::identity::{FOUNDER, MemberIdentity};
@@ -110,7 +110,6 @@ impl ControllerParts {
             telemetry,
             uploads: Default::default(),
             executables: Arc::new(NodeExecutables::new(&config.state)),
-            downloads: Default::default(),
             certificates: Default::default(),
             addresses: published,
             range: config.range,

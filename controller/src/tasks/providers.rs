@@ -12,9 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 use tonic::Status;
 
-use crate::api::{TokenUse, create_token};
+use crate::api::{TokenUse, create_token, startup_script};
 use crate::auth::ApiCall;
-use crate::bootstrap::startup_script;
 use crate::services::Services;
 
 /// The keys of 10,000 servers take half of it.

@@ -33,8 +33,8 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 
+use crate::api::bootstrap::{DOWNLOAD_PATH, download};
 use crate::auth::{ApiCall, AuditNotes, Caller, CallerConnection, connection_of, member_of, node_of};
-use crate::bootstrap::{DOWNLOAD_PATH, download};
 use crate::services::Services;
 use crate::status::status_of_refusal;
 

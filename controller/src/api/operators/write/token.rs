@@ -9,8 +9,8 @@ use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 use tonic::Status;
 
+use crate::api::bootstrap::startup_script;
 use crate::auth::{ApiCall, JoinToken, hash_secret, join_token_id};
-use crate::bootstrap::startup_script;
 use crate::services::Services;
 
 /// One hour.

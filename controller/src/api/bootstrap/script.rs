@@ -3,7 +3,7 @@
 use bellows_client::SERVER_NAME;
 
 use super::download::DOWNLOAD_PATH;
-use super::executables::ExecutableOffer;
+use crate::executables::ExecutableOffer;
 use crate::services::Services;
 
 const TEMPLATE: &str = include_str!("startup.sh");

@@ -9,20 +9,22 @@ use std::sync::Arc;
 use bellows_registry::blocking;
 use bellows_types::Architecture;
 use sha2::{Digest as _, Sha256};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use crate::state_dir::EXECUTABLES;
 
 /// Stays readable after an upgrade has replaced the file.
 const OWN_EXECUTABLE: &str = "/proc/self/exe";
+/// Further servers are told to retry. This bounds the memory of downloads, and their share of the threads that answer operators.
+const MAX_DOWNLOADS: usize = 8;
 const ELF_HEADER_BYTES: usize = 64;
 
 #[derive(Clone, Copy)]
-pub(super) struct ServerArchitecture {
+pub(crate) struct ServerArchitecture {
     /// As in OCI images.
-    pub(super) name: &'static str,
+    pub(crate) name: &'static str,
     /// As `uname -m` prints it.
-    pub(super) machine: &'static str,
+    pub(crate) machine: &'static str,
     /// `e_machine` in an ELF header.
     elf_machine: u16,
 }
@@ -33,29 +35,35 @@ const ARCHITECTURES: [ServerArchitecture; 2] = [
 ];
 
 /// An open file, so that a download is not disturbed when the path is replaced.
-pub(super) struct NodeExecutable {
-    pub(super) file: File,
-    pub(super) sha256: String,
-    pub(super) metadata: Metadata,
+pub(crate) struct NodeExecutable {
+    pub(crate) file: File,
+    pub(crate) sha256: String,
+    pub(crate) metadata: Metadata,
 }
 
-pub(super) struct ExecutableOffer {
-    pub(super) architecture: ServerArchitecture,
+pub(crate) struct ExecutableOffer {
+    pub(crate) architecture: ServerArchitecture,
     /// The error tells the admin what to install.
-    pub(super) executable: Result<Arc<NodeExecutable>, String>,
+    pub(crate) executable: Result<Arc<NodeExecutable>, String>,
 }
 
 pub(crate) struct NodeExecutables {
     state: PathBuf,
     /// The result of the last look at the files. A file is hashed on first use, and again only after a change.
     known: Arc<Mutex<Vec<ExecutableOffer>>>,
+    downloads: Arc<Semaphore>,
 }
 
 impl NodeExecutables {
     pub(crate) fn new(state: &Path) -> Self {
         // Messages show the path on other servers.
         let state = std::path::absolute(state).unwrap_or_else(|_| state.to_owned());
-        Self { state, known: Arc::default() }
+        Self { state, known: Arc::default(), downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)) }
+    }
+
+    /// Returns `None` while too many downloads are under way.
+    pub(crate) fn download_slot(&self) -> Option<OwnedSemaphorePermit> {
+        self.downloads.clone().try_acquire_owned().ok()
     }
 
     pub(crate) fn state_folder(&self) -> &Path {
@@ -63,7 +71,7 @@ impl NodeExecutables {
     }
 
     /// Returns one offer for each architecture.
-    pub(super) async fn offers(&self) -> Vec<ExecutableOffer> {
+    pub(crate) async fn offers(&self) -> Vec<ExecutableOffer> {
         // Callers wait here, and not on blocking threads, while the first one hashes.
         let mut known = self.known.clone().lock_owned().await;
         let folder = self.state.join(EXECUTABLES);

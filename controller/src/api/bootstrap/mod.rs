@@ -3,9 +3,7 @@
 //! A script names each executable by its SHA-256, so any controller that has the same file can serve it. Nothing of this is stored in the log.
 
 mod download;
-mod executables;
 mod script;
 
-pub(crate) use download::{DOWNLOAD_PATH, DownloadSlots, download};
-pub(crate) use executables::NodeExecutables;
+pub(crate) use download::{DOWNLOAD_PATH, download};
 pub(crate) use script::startup_script;

@@ -17,33 +17,22 @@ use http::request::Parts;
 use http::{Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::executables::NodeExecutable;
 use crate::auth::{connection_of, hash_secret};
+use crate::executables::NodeExecutable;
 use crate::services::Services;
 
 /// The SHA-256 of the executable follows.
 pub(crate) const DOWNLOAD_PATH: &str = "/executables/sha256/";
 
-/// Further servers are told to retry. This bounds the memory of downloads, and their share of the threads that answer operators.
-const MAX_DOWNLOADS: usize = 8;
 const CHUNK_BYTES: u64 = 256 << 10;
 const CHUNK_QUEUE: usize = 2;
 /// A client that reads nothing for this long loses its slot.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-
-#[derive(Clone)]
-pub(crate) struct DownloadSlots(Arc<Semaphore>);
-
-impl Default for DownloadSlots {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(MAX_DOWNLOADS)))
-    }
-}
 
 /// The script shows the text, and tries again only after 503.
 struct DownloadRefusal(StatusCode, String);
@@ -74,8 +63,8 @@ async fn start(services: &Services, head: &Parts) -> Result<Response<Body>, Down
         let text = "this controller does not have that executable; after an upgrade, create a new script with `bellows token --script`";
         DownloadRefusal(StatusCode::NOT_FOUND, text.to_owned())
     })?;
-    let slot = services.downloads.0.clone().try_acquire_owned();
-    let slot = slot.map_err(|_| Status::unavailable("this controller is busy with other downloads; retry"))?;
+    let slot = services.executables.download_slot();
+    let slot = slot.ok_or_else(|| Status::unavailable("this controller is busy with other downloads; retry"))?;
 
     let (chunks, receiver) = mpsc::channel(CHUNK_QUEUE);
     let mut response = Response::new(Body::new(StreamBody::new(ReceiverStream::new(receiver))));
