@@ -17,11 +17,12 @@ use super::program::Program;
 pub(super) use super::program::{feed_input, forward_output};
 use super::{CallServer, Caller, CallerDisconnected};
 use crate::event::ReplicaStatus;
-use crate::images::{ImageError, own_manifest};
+use crate::images::ImageError;
 use crate::replicas::containers::container_id;
 use crate::replicas::launch::container_spec;
 use crate::wire::convert;
 use crate::wire::convert::InvalidMessage;
+use crate::wire::convert::own_manifest;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExecError {

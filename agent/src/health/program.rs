@@ -12,9 +12,9 @@ use bellows_types::error_chain;
 
 use super::{CheckError, HealthChecker};
 use crate::calls::{AsyncPipe, registered};
-use crate::images::own_manifest;
 use crate::replicas::containers::container_id;
 use crate::replicas::launch::container_spec;
+use crate::wire::convert::own_manifest;
 
 /// Output in the message of a failed check.
 const MAX_OUTPUT_BYTES: usize = 200;

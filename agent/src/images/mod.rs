@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use bellows_image::{Digest, Image, Pins, Store};
 use bellows_proto::node::NodeImages;
-use bellows_proto::types::AppSpec;
 use bellows_registry::{DownloadProgress, RegistryClient, blocking};
-use bellows_types::{Architecture, Bytes, error_chain};
+use bellows_types::{Bytes, error_chain};
 use tokio::sync::{Notify, mpsc, watch};
 use tonic::transport::Channel;
 
@@ -22,11 +21,6 @@ pub(crate) use error::ImageError;
 use crate::event::DriverEvent;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Returns the digest of the manifest that this node runs for an app. Unpacking refuses one of another architecture.
-pub(crate) fn own_manifest(app: &AppSpec) -> &str {
-    app.image_manifests.get(Architecture::CURRENT.name()).unwrap_or(&app.image_digest)
-}
 
 /// An open store, and this node's part in it.
 pub(crate) struct NodeStore {

@@ -20,9 +20,10 @@ use bellows_types::error_chain;
 use nix::sys::signal::Signal;
 
 use super::containers::{ContainerRuntime, container_id};
-use crate::images::{Images, own_manifest};
+use crate::images::Images;
 use crate::leader::secrets::SecretCache;
 use crate::volumes::VolumeStore;
+use crate::wire::convert::own_manifest;
 
 /// Updates that failed are repeated at this interval.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(30);

@@ -6,6 +6,7 @@ use bellows_agent_core::input::{MemoryTerms, RunSpec, SingleRun};
 use bellows_agent_core::{Bytes, Check, CheckKind, Fence, Health, Millis, Order, ReplicaId, SessionId, SpecDigest};
 use bellows_proto::types::check::How;
 use bellows_proto::{node as wire, types};
+use bellows_types::Architecture;
 use bellows_types::app::{DisconnectPolicy, DockerRules};
 use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_required, required};
 
@@ -56,10 +57,15 @@ pub(crate) fn specs(specs: Vec<wire::Spec>) -> Result<Vec<(SpecDigest, types::Ap
     convert_each("specs", specs, convert)
 }
 
+/// Returns the digest of the manifest that this node runs for an app. Unpacking refuses one of another architecture.
+pub(crate) fn own_manifest(app: &types::AppSpec) -> &str {
+    app.image_manifests.get(Architecture::CURRENT.name()).unwrap_or(&app.image_digest)
+}
+
 /// Extracts what the agent's decisions need; the whole spec is kept for the launch.
 pub(crate) fn run_spec(spec: &types::AppSpec) -> RunSpec {
     RunSpec {
-        image: crate::images::own_manifest(spec).to_owned(),
+        image: own_manifest(spec).to_owned(),
         resources: spec.resources.into(),
         ready_port: spec.ports.first().and_then(|port| u16::try_from(port.port).ok()),
         stop_grace: Millis(spec.stop_grace_ms),

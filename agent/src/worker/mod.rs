@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use crate::app_logs::{AppLogs, LoggedAttempt};
 use crate::event::{DriverEvent, FreezeReply};
 use crate::failure_signal::FailureSignal;
-use crate::images::{Images, own_manifest};
+use crate::images::Images;
 use crate::node::limits;
 use crate::replicas::containers::{ContainerRuntime, container_id};
 use crate::replicas::exit_watcher::ExitWatcher;
@@ -26,6 +26,7 @@ use crate::replicas::job_queue::{Job, JobQueue};
 use crate::replicas::launch::{LOWEST_CPU_WEIGHT, container_limits, container_spec, startup_limits};
 use crate::replicas::log_attempts::LogAttempts;
 use crate::replicas::mounts::ReplicaMounts;
+use crate::wire::convert::own_manifest;
 
 /// This many acknowledged attempts keep their own log files, for readers that follow them. The apps' logs have the older output.
 const MAX_KEPT_LOGS: usize = 64;

@@ -72,12 +72,8 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::JoinNode { name, machine, labels } => {
             Wire::JoinNode(wire::JoinNode { name: name.clone(), machine: machine.clone(), labels: labels.clone() })
         }
-        Change::SetNodeState { node, state } => {
-            Wire::SetNodeState(wire::SetNodeState { node: node.0, state: Some(node_state_to_log(*state)) })
-        }
-        Change::SetShutdown { node, at } => {
-            Wire::SetShutdown(wire::SetShutdown { node: node.0, at_unix_ms: at.map(|at| at.0) })
-        }
+        Change::SetNodeState { node, state } => Wire::SetNodeState(set_node_state_to_log(*node, *state)),
+        Change::SetShutdown { node, at } => Wire::SetShutdown(set_shutdown_to_log(*node, *at)),
         Change::RemoveNode { node } => Wire::RemoveNode(wire::RemoveNode { node: node.0 }),
         Change::RegisterImage { name, digest, manifests, size, source } => {
             register_image_to_log(name, (digest, manifests), *size, source)
@@ -124,6 +120,14 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::Pool(change) => Wire::Pool(pool_change_to_log(change)),
         Change::SetMetric(update) => Wire::SetMetric(metric_update_to_log(update)),
     }
+}
+
+fn set_node_state_to_log(node: NodeId, state: NodeState) -> wire::SetNodeState {
+    wire::SetNodeState { node: node.0, state: Some(node_state_to_log(state)) }
+}
+
+fn set_shutdown_to_log(node: NodeId, at: Option<Timestamp>) -> wire::SetShutdown {
+    wire::SetShutdown { node: node.0, at_unix_ms: at.map(|at| at.0) }
 }
 
 fn apply_to_log(

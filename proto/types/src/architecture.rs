@@ -6,8 +6,6 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::app::AppSpec;
-
 /// Has the names that OCI images use. Earlier releases knew only the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -116,23 +114,5 @@ impl ImageManifests {
         let invalid = |problem| crate::wire::InvalidField::new(field, format!("has a key that {problem}"));
         let parse = |(name, digest): (String, String)| Ok((name.parse().map_err(invalid)?, digest));
         digests.into_iter().map(parse).collect::<Result<_, _>>().map(|all| Self::split(all).1)
-    }
-}
-
-impl AppSpec {
-    /// Returns whether its image has a manifest for nodes of this architecture.
-    pub fn runs_on(&self, architecture: Architecture) -> bool {
-        self.image_manifests.has(architecture)
-    }
-
-    /// Returns the digest of the manifest that a node of this architecture runs.
-    pub fn manifest_for(&self, architecture: Architecture) -> Option<&str> {
-        let mut all = self.image_manifests.with_digest(&self.image_digest);
-        all.find_map(|(own, digest)| (own == architecture).then_some(digest))
-    }
-
-    /// Returns the digests of all manifests of its image.
-    pub fn manifest_digests(&self) -> impl Iterator<Item = &str> + Clone {
-        self.image_manifests.with_digest(&self.image_digest).map(|(_, digest)| digest)
     }
 }

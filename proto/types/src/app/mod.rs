@@ -12,6 +12,8 @@ pub mod cron;
 pub mod docker;
 pub mod files;
 pub mod health;
+#[cfg(feature = "wire")]
+mod image;
 pub mod jobs;
 pub mod limits;
 pub mod metrics;
@@ -27,7 +29,6 @@ pub mod standby;
 pub mod sticky;
 pub mod traffic;
 pub mod validate;
-#[cfg(feature = "wire")]
 mod wire;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,22 @@
+//! The manifests of an app's image.
+
+use super::AppSpec;
+use crate::architecture::Architecture;
+
+impl AppSpec {
+    /// Returns whether its image has a manifest for nodes of this architecture.
+    pub fn runs_on(&self, architecture: Architecture) -> bool {
+        self.image_manifests.has(architecture)
+    }
+
+    /// Returns the digest of the manifest that a node of this architecture runs.
+    pub fn manifest_for(&self, architecture: Architecture) -> Option<&str> {
+        let mut all = self.image_manifests.with_digest(&self.image_digest);
+        all.find_map(|(own, digest)| (own == architecture).then_some(digest))
+    }
+
+    /// Returns the digests of all manifests of its image.
+    pub fn manifest_digests(&self) -> impl Iterator<Item = &str> + Clone {
+        self.image_manifests.with_digest(&self.image_digest).map(|(_, digest)| digest)
+    }
+}
