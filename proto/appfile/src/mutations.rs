@@ -59,6 +59,7 @@ pub fn documents_with_builds() -> [Value; 3] {
         "context": "web", "dockerfile": "Other", "args": { "A": 1 }, "target": "prod", "labels": { "a.b": "c" },
         "contexts": { "lib": "../lib" }, "secrets": [{ "id": "a", "file": "key" }, { "id": "b", "env": "KEY" }],
         "no_cache": true, "pull": true, "always": true, "network": "none", "tags": ["base"],
+        "platforms": ["linux/arm64"],
     });
     [
         json!({ "name": "web", "build": "." }),

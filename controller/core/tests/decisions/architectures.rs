@@ -36,11 +36,11 @@ fn two_pools(headroom: PoolHeadroom) -> Vec<PoolSpec> {
 
 #[test]
 fn replicas_run_only_on_nodes_for_which_the_image_has_a_manifest() {
-    let cases: [(&[Architecture], [usize; 2]); 3] = [(&[Amd64, Arm64], [3, 3]), (&[Amd64], [4, 0]), (&[Arm64], [0, 4])];
+    let cases: [(&[Architecture], [usize; 2]); 3] = [(&[Amd64, Arm64], [4, 4]), (&[Amd64], [4, 0]), (&[Arm64], [0, 4])];
     for (architectures, expected) in cases {
         let mut cluster = TestCluster::new(Config::default());
         let nodes = Architecture::ALL.map(|architecture| join(&mut cluster, architecture));
-        cluster.accept(apply(web(6, architectures)));
+        cluster.accept(apply(web(8, architectures)));
         cluster.run(Millis(10_000));
         assert_eq!(nodes.map(|node| cluster.agents[&node].replicas.len()), expected, "{architectures:?}");
 

@@ -99,8 +99,10 @@ fn a_replica_without_a_replacement_serves_until_only_its_stop_grace_is_left() {
 #[test]
 fn the_replicas_of_the_leaving_server_stop_before_those_of_another_drain() {
     let mut cluster = cluster_with(vec![app("web", 2)], resources(1_000, 1_024));
+    set_state(&mut cluster, NodeState::Cordoned);
     cluster.accept(scale("web", 4));
     cluster.run(Millis(7_000));
+    set_state(&mut cluster, NodeState::Active);
     assert_eq!([LEAVING, NodeId(2)].map(|node| running_on(&cluster, node)), [2, 2]);
     let drain = NodeState::Draining { deadline: cluster.now + Millis(600_000) };
     cluster.accept(Request::SetNodeState { node: "n2".to_owned(), state: drain });

@@ -155,6 +155,7 @@ fn without_rollouts(mut app: App) -> App {
         revision.spec.release.canary.clear();
         revision.spec.release.ignores_errors = false;
         revision.spec.traffic.sticky = None;
+        revision.spec.image_manifests = Default::default();
         if let Scale::Auto(policy) = &mut revision.spec.scale {
             policy.metrics.retain(|metric| !metric.has_named_queue() && !metric.has_headers());
         }

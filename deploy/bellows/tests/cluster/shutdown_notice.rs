@@ -14,8 +14,8 @@ const AGENT_UNIT: &str = include_str!("../../../systemd/bellows-agent.service");
 
 /// Its requests to `/cgi-bin/slow` take 300 ms.
 fn web(more: &str) -> String {
-    let server = "mkdir /tmp/cgi-bin; printf '#!/bin/sh\\\\nusleep 300000; echo; echo done' >/tmp/cgi-bin/slow; \
-        chmod +x /tmp/cgi-bin/slow; exec httpd -f -p 8080 -h /tmp";
+    let server = "mkdir -p /tmp/cgi-bin; printf '#!/bin/sh\\\\nbusybox usleep 300000; echo; echo done' >/tmp/cgi-bin/slow; \
+        busybox chmod +x /tmp/cgi-bin/slow; exec httpd -f -p 8080 -h /tmp";
     let rest = format!("ports: [8080]\nroutes: [{{path: /}}]\nstop_grace: 1s\n{more}");
     app("web", &format!("[sh, -c, \"{server}\"]"), &rest)
         .replace("processes: 16", "processes: 64")

@@ -4,7 +4,7 @@ use bellows_runtime::ContainerSpec;
 use bellows_runtime::launch::Protection;
 use libc::{EACCES, EINVAL, ENOENT, ENOSYS, EPERM, ESRCH};
 
-use AttemptResult::{Killed, NotStarted, Nothing, Refused};
+use AttemptResult::{NotStarted, Nothing, Refused};
 use Control::{InMachine, Outside, Without};
 use Protection::{
     Capabilities, CgroupNamespace, ClosedDescriptors, Devices, Filter, HiddenPaths, MountPoints, NoNewPrivileges,
@@ -94,7 +94,7 @@ pub const ATTEMPTS: &[Attempt] = &[
     row("kernel_cryptography", &["kernel_cryptography"], Refused(EPERM), Without(&[Filter])),
     row("clone3_user", &["clone3_user"], Refused(ENOSYS), Without(&[Filter])),
     #[cfg(target_arch = "x86_64")]
-    row("other_architecture", &["other_architecture"], Killed(libc::SIGSYS), Without(&[Filter])),
+    row("other_architecture", &["other_architecture"], AttemptResult::Killed(libc::SIGSYS), Without(&[Filter])),
     row("setns", &["setns"], Refused(EPERM), Without(&[Filter, Capabilities])),
     row("mount_tmpfs", &["mount_tmpfs"], Refused(EPERM), Without(&[Filter, Capabilities])),
     row("fsopen", &["fsopen"], Refused(EPERM), Without(&[Filter, Capabilities])),
