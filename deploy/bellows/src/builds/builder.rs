@@ -175,7 +175,7 @@ impl Builder {
                 // In later versions this means never.
                 (true, false) => "--pull=false",
             });
-            command.args(files.plain_dockerfile(dockerfile)?.map(|path| flag("file", path)));
+            command.args(files.plain_dockerfile(dockerfile, target.architecture)?.map(|path| flag("file", path)));
             command.args(files.ignore_file().map(|path| flag("ignorefile", path)));
             self.add_settings(&mut command);
         }

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bellows_appfile::{BuildNetwork, BuildSecret, ImageBuild};
+use bellows_types::Architecture;
 
 use super::file_error;
 use crate::failure::Failure;
@@ -42,10 +43,11 @@ impl BuildFiles {
     }
 
     /// Copies a local Dockerfile to `copy`. Buildah splits its path at commas, and preprocesses a file whose name ends with `.in`.
-    pub fn plain_dockerfile<'p>(&'p self, copy: &'p Path) -> Result<Option<&'p Path>, Failure> {
+    pub fn plain_dockerfile<'p>(&'p self, copy: &'p Path, target: Architecture) -> Result<Option<&'p Path>, Failure> {
         match self.dockerfile.as_deref() {
-            Some(path) if path.is_absolute() && path != copy => {
-                fs::read(path).and_then(|text| fs::write(copy, text)).map_err(file_error("copy", path))?;
+            Some(path) if path.is_absolute() => {
+                let copied = fs::read(path).and_then(|text| fs::write(copy, with_own_cache(&text, target)));
+                copied.map_err(file_error("copy", path))?;
                 Ok(Some(copy))
             }
             other => Ok(other),
@@ -58,6 +60,24 @@ impl BuildFiles {
         own.push(".dockerignore");
         [own.into(), self.context.join(".dockerignore")].into_iter().find(|path| path.is_absolute() && path.is_file())
     }
+}
+
+/// Adds a step without effect after each `FROM scratch`, unless the build is for this machine. The cache of buildah 1.28 ignores the
+/// platform there, and would return the image of the other architecture.
+fn with_own_cache(dockerfile: &[u8], target: Architecture) -> Vec<u8> {
+    let mut text = Vec::new();
+    for line in dockerfile.split_inclusive(|byte| *byte == b'\n') {
+        text.extend(line);
+        let line = String::from_utf8_lossy(line);
+        let mut words = line.split_whitespace().filter(|word| !word.starts_with("--"));
+        let is_empty_base =
+            words.next().is_some_and(|word| word.eq_ignore_ascii_case("FROM")) && words.next() == Some("scratch");
+        if is_empty_base && line.ends_with('\n') && !line.trim_end().ends_with('\\') && target != Architecture::CURRENT
+        {
+            text.extend(format!("ARG BELLOWS_BUILD_FOR_{target}=1\n").bytes());
+        }
+    }
+    text
 }
 
 fn context(context: &str) -> Result<PathBuf, Failure> {

@@ -1,5 +1,6 @@
 //! `bellows image load`: unpacks the image locally with the agent's own code, then sends the blobs that the cluster lacks.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
@@ -77,7 +78,23 @@ pub async fn run(arguments: ImageLoadArgs, globals: &Globals) -> Result<(), Fail
         register(&mut connection, &upload.image, globals).await?;
         uploads.push(upload);
     }
+    if !globals.json() {
+        let in_cluster = crate::builds::cluster_images(&mut connection).await?.architectures;
+        uploads.iter().for_each(|upload| note_lacking_architectures(&upload.image, &in_cluster));
+    }
     print(&uploads, arguments.all, globals)
+}
+
+fn note_lacking_architectures(image: &LoadedImage, in_cluster: &BTreeSet<Architecture>) {
+    let is_lacking = |wanted: &Architecture| image.all().all(|one| one.architecture != wanted.name());
+    let lacking = Architecture::list(in_cluster.iter().copied().filter(is_lacking));
+    if !lacking.is_empty() {
+        output::message!(
+            "note: {} lacks {lacking}, so the cluster's {lacking} nodes cannot run it. A load replaces all architectures of a name, \
+             so one file must have them all",
+            image.names.join(", ")
+        );
+    }
 }
 
 /// An earlier controller takes every image for amd64.

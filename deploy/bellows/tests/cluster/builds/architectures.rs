@@ -3,7 +3,7 @@
 use super::*;
 
 /// Needs no emulation, and has a file that differs between the architectures.
-const DOCKERFILE: &str = "FROM scratch\nARG TARGETARCH\nCOPY busybox /bin/\nCOPY $TARGETARCH /architecture\n";
+const DOCKERFILE: &str = "FROM scratch\nCOPY busybox /bin/\nARG TARGETARCH\nCOPY $TARGETARCH /architecture\n";
 
 fn add_sources(project: &BuildProject) {
     project.write("web/Dockerfile", DOCKERFILE);
@@ -62,8 +62,8 @@ fn an_index_of_a_registry_or_a_file_keeps_both_architectures() {
     };
     let pulled = format!("{}/web:1", registry.host);
     // The first entry is not the nodes'.
-    buildah("build --platform linux/arm64 --manifest both web");
-    buildah("build --platform linux/amd64 --manifest both web");
+    buildah("build --platform linux/arm64 --no-cache --manifest both web");
+    buildah("build --platform linux/amd64 --no-cache --manifest both web");
     buildah(&format!("manifest push --all --tls-verify=false both docker://{pulled}"));
     buildah("manifest push --all both oci-archive:both.tar");
 
@@ -76,5 +76,11 @@ fn an_index_of_a_registry_or_a_file_keeps_both_architectures() {
     project.json("image load both.tar --name loaded");
     assert_eq!(architectures(&project, "loaded"), ["amd64", "arm64"]);
     assert_eq!(architecture_in_replica(&project, "loaded", "loaded"), "amd64");
+
+    buildah("build --platform linux/arm64 --no-cache --tag arm web");
+    buildah("push arm oci-archive:arm.tar");
+    let mut load = project.cluster.dev.cli.command_for_tables(&["image", "load", "--name", "loaded"]);
+    let output = load.arg(project.path("arm.tar")).output().expect("the executable was built");
+    assert!(text(&output.stderr).contains("loaded lacks amd64"), "{output:?}");
     project.end();
 }
