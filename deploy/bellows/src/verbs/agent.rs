@@ -197,6 +197,14 @@ fn label(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// Checks flags that a start-up script passes on, beside those that are `also_set` there.
+pub fn check_script_flags(also_set: &[&str], flags: &[String]) -> Result<(), Failure> {
+    let of_unit = ["agent", "--state=.", "--controller=localhost:7400"];
+    let words = of_unit.iter().chain(also_set).copied().chain(flags.iter().map(String::as_str));
+    let parsed = AgentArgs::augment_args(clap::Command::new("agent")).try_get_matches_from(words);
+    parsed.map(drop).map_err(|error| Failure::from_clap(&error))
+}
+
 pub async fn run(arguments: AgentArgs, globals: &Globals) -> Result<(), Failure> {
     execution::require_root("`bellows agent`")?;
     if arguments.clean_up {

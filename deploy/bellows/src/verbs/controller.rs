@@ -147,13 +147,8 @@ async fn keep_releasing_memory() -> Infallible {
 fn load_pools(path: &Path) -> Result<Vec<PoolSpec>, Failure> {
     let pools = crate::appfile::load_pools(path)?;
     for pool in &pools {
-        // The agent's unit and the start-up script set these.
-        let set = ["agent", "--state=.", "--controller=localhost:7400", "--name=node"];
-        super::agent::AgentArgs::augment_args(clap::Command::new("agent"))
-            .try_get_matches_from(set.into_iter().chain(pool.agent_flags.iter().map(String::as_str)))
-            .map_err(|error| {
-                Failure::from_clap(&error).context(&format!("{}: agent_flags of pool {}", path.display(), pool.name))
-            })?;
+        super::agent::check_script_flags(&["--name=node"], &pool.agent_flags)
+            .map_err(|failure| failure.context(&format!("{}: agent_flags of pool {}", path.display(), pool.name)))?;
     }
     Ok(pools)
 }

@@ -94,6 +94,9 @@ pub async fn run(arguments: TokenArgs, globals: &Globals) -> Result<(), Failure>
 }
 
 async fn print_script(arguments: TokenArgs, globals: &Globals) -> Result<(), Failure> {
+    // The client-only build does not know the agent's flags.
+    #[cfg(feature = "server")]
+    super::agent::check_script_flags(&[], &arguments.flags)?;
     let mut connection = Connection::open(globals)?;
     LeaderCapabilities::fetch(&mut connection).await?.require(STARTUP_SCRIPT, "--script")?;
     let request = CreateTokenRequest {

@@ -130,6 +130,7 @@ fn flags_that_an_agent_would_refuse_are_refused_early() {
     let controller = CloudController::start(7400, "", &[]);
     let output = controller.cli.command_for_tables(&["token", "--script", "--", "--label", "a='b"]).output();
     assert!(text(&output.expect("the executable was built").stderr).contains("without spaces, quotes"));
+    controller.cli.fails(&["token", "--script", "--", "--ingres-port", "80"], "--ingres-port");
 
     let file = controller.folder.path().join("pools.yaml");
     fs::write(
