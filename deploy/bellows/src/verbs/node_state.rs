@@ -122,8 +122,15 @@ async fn set_and_print(
 ) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
     let request = request(node, state);
-    let id = connection.call(async |client| client.set_node_state(request.clone()).await).await?.id;
-    print(id, node, state_name, message, globals)
+    let changed = connection.call(async |client| client.set_node_state(request.clone()).await).await?;
+    if changed.shutting_down {
+        let message = format!(
+            "drains for the shutdown of its server, and is {state_name} after the next boot, or after \
+             `bellows shutdown-notice --cancel` on that server"
+        );
+        return print(changed.id, node, "draining", &message, globals);
+    }
+    print(changed.id, node, state_name, message, globals)
 }
 
 fn request(node: &str, state: State) -> SetNodeStateRequest {

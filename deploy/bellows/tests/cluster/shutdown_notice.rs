@@ -105,6 +105,7 @@ fn a_notice_drains_the_node_without_a_failed_request_and_holds_until_the_next_bo
     cluster.agents[0].start_again();
     assert_result(&notice(&cluster, &["--in", "1h"]).output().expect("it starts"), 0, "the node is drained\n");
     assert_eq!(state_of(&cli, &node), "draining");
+    assert_eq!(cli.json(&["uncordon", &node])["state"], "draining");
     assert!(cli.json(&["explain", &node]).to_string().contains("It is active after the next boot"));
 
     let boot = cluster.state().join("boot_id");

@@ -69,7 +69,7 @@ impl Services {
             let node =
                 core.view().find_node(&name).or_else(|| core.view().find_removed_node(&name)).unwrap_or_default();
             let stranded = core.view().cluster().map(|view| view.stranded_with(node));
-            NodeChanged { id: node.0, operation: None, stranded_volumes: stranded.into_iter().flatten().collect() }
+            NodeChanged { id: node.0, stranded_volumes: stranded.into_iter().flatten().collect(), ..Default::default() }
         };
         self.driver.read(read).await
     }

@@ -46,7 +46,12 @@ impl Services {
             return Ok(NodeChanged { id, operation: self.operation_of(&outcome).await?, ..Default::default() });
         }
         match self.request(by, &message.idempotency_key, Request::SetNodeState { node, state }).await? {
-            Outcome::Node { node } => Ok(NodeChanged { id: node.0, ..Default::default() }),
+            Outcome::Node { node } => {
+                let read = move |core: &bellows_core::Core| {
+                    core.model().nodes.get(&node).is_some_and(|known| known.shutdown.is_some())
+                };
+                Ok(NodeChanged { id: node.0, shutting_down: self.driver.read(read).await?, ..Default::default() })
+            }
             Outcome::Done => Ok(NodeChanged::default()),
             other => Err(unexpected(&other)),
         }
