@@ -1,12 +1,12 @@
 //! Decides what servers are added for: a pool's `min`, replicas that have no node or must leave theirs, and headroom.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use bellows_types::{AppId, Millis, NodeId};
+use bellows_types::{AppId, Millis, NodeId, Timestamp};
 
 use super::packing::Packing;
-use super::selection::{AdditionCause, Demand, DemandOutcome, ServerPlan};
+use super::selection::{AdditionCause, DemandOutcome, NeededReplicas, ServerPlan};
 use super::supply::{PoolSupply, ServerSource};
 use super::{order, propose};
 use crate::context::{ClusterView, LeaderContext};
@@ -38,7 +38,7 @@ struct WaitingApp {
 /// The replicas that need a node, the most important first.
 #[derive(Default)]
 struct Demands<'a> {
-    all: Vec<Demand<'a>>,
+    all: Vec<NeededReplicas<'a>>,
     /// One for each demand.
     waiting: Vec<Option<WaitingApp>>,
 }
@@ -78,7 +78,7 @@ impl<'a> Demands<'a> {
                 // The unplaced replicas are the first replacements of those that leave.
                 let count = unplaced.count.max(leaving.remove(&app).unwrap_or(0));
                 let spec = placed_spec(&view, app, declared.revision_to_start(unplaced.trial));
-                demands.add(Demand { app, spec, count }, Some(WaitingApp { app, volume_node: None }));
+                demands.add(NeededReplicas { app, spec, count }, Some(WaitingApp { app, volume_node: None }));
             } else if let Some((home, slots)) = replicas_in_the_way(view, app) {
                 // It runs only on the node of its volumes, so others have to leave that node.
                 packing
@@ -94,14 +94,14 @@ impl<'a> Demands<'a> {
         demands
     }
 
-    fn add(&mut self, demand: Demand<'a>, waiting: Option<WaitingApp>) {
+    fn add(&mut self, demand: NeededReplicas<'a>, waiting: Option<WaitingApp>) {
         self.all.push(demand);
         self.waiting.push(waiting);
     }
 
     fn add_serving(&mut self, view: &ClusterView<'a>, app: AppId, count: u32, waiting: Option<WaitingApp>) {
         if let Some(declared) = view.model.apps.get(&app) {
-            self.add(Demand { app, spec: placed_spec(view, app, declared.serving()), count }, waiting);
+            self.add(NeededReplicas { app, spec: placed_spec(view, app, declared.serving()), count }, waiting);
         }
     }
 
@@ -159,7 +159,7 @@ impl Growth {
     }
 }
 
-fn describe_cause(plan: &ServerPlan<'_>, cause: AdditionCause, demands: &[Demand<'_>]) -> String {
+fn describe_cause(plan: &ServerPlan<'_>, cause: AdditionCause, demands: &[NeededReplicas<'_>]) -> String {
     match cause {
         AdditionCause::Minimum => "the pool has less than its `min`".to_owned(),
         AdditionCause::FirstNode => "without a node, no request and no metric can start an app".to_owned(),
@@ -173,11 +173,12 @@ fn describe_cause(plan: &ServerPlan<'_>, cause: AdditionCause, demands: &[Demand
 }
 
 /// Returns what the pools do for a demand.
-fn describe_outcome(plan: &ServerPlan<'_>, demand: &Demand<'_>, outcome: &DemandOutcome) -> String {
+fn describe_outcome(plan: &ServerPlan<'_>, demand: &NeededReplicas<'_>, outcome: &DemandOutcome) -> String {
     let (view, placed) = (&plan.packing.view, outcome.placed);
     let is_stuck = placed < demand.count && plan.packing.has_checks_left();
     let obstacles = plan.supplies.iter().filter(|_| is_stuck);
-    let obstacles = obstacles.map(|supply| supply.mismatch(view, &demand.spec).unwrap_or_else(|| supply.obstacle()));
+    let obstacles =
+        obstacles.map(|supply| supply.mismatch(view, &demand.spec).unwrap_or_else(|| supply.obstacle(view)));
     let coming = (placed > 0)
         .then(|| format!("{placed} will fit on servers that are starting, or in capacity that is being freed"));
     coming.into_iter().chain(obstacles).collect::<Vec<_>>().join("; ")
@@ -198,19 +199,23 @@ pub(super) fn carry_out(ctx: &mut LeaderContext<'_>, Growth { additions, notes, 
     }
 }
 
-/// Holds the requests of apps that have no ready replica while their server boots, and then until the queue has been served.
+/// Holds the requests of apps while their server boots, and then until the queue has been served.
+///
+/// The queue of an overloaded app is never served, so the hold ends at the latest when the requests from the boot have timed out.
 fn hold_requests(ctx: &mut LeaderContext<'_>, will_be_placed: &BTreeMap<AppId, bool>) {
-    let view = ctx.view();
-    let is_held = |app: &AppId| {
+    let (view, before) = (ctx.view(), &ctx.state.pools.held_apps);
+    let is_still_held = |(app, since): &(AppId, Timestamp)| {
+        let is_recent = view.state.pools.wait_for_server(*app).is_some_and(|wait| view.now < *since + wait);
         view.state.apps.get(app).is_some_and(|status| {
-            let (counts, placement) = (status.counts, will_be_placed.get(app));
-            let has_prospect = placement.is_some() || counts.starting + counts.ready() > 0;
-            let was_held = view.state.pools.held_apps.contains(app) && status.requests.held > 0;
-            (placement == Some(&true) && counts.ready() == 0) || (was_held && has_prospect)
+            let has_prospect = will_be_placed.contains_key(app) || status.counts.starting + status.counts.ready() > 0;
+            is_recent && status.requests.held > 0 && has_prospect
         })
     };
-    let held: BTreeSet<AppId> =
-        will_be_placed.keys().chain(&view.state.pools.held_apps).copied().filter(is_held).collect();
-    ctx.state.route_changes.apps.extend(held.symmetric_difference(&ctx.state.pools.held_apps));
+    let mut held: BTreeMap<AppId, Timestamp> =
+        before.iter().map(|(app, since)| (*app, *since)).filter(is_still_held).collect();
+    held.extend(will_be_placed.iter().filter(|(_, awaits_server)| **awaits_server).map(|(app, _)| (*app, view.now)));
+
+    let has_changed = |app: &&AppId| held.contains_key(app) != before.contains_key(app);
+    ctx.state.route_changes.apps.extend(held.keys().chain(before.keys()).filter(has_changed));
     ctx.state.pools.held_apps = held;
 }

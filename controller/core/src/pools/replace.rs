@@ -10,7 +10,7 @@ use bellows_types::{AppSpec, NodeId, Resources};
 
 use super::closing::{RemainingNodes, replicas_to_move};
 use super::packing::Bin;
-use super::selection::{Demand, ServerPlan};
+use super::selection::{NeededReplicas, ServerPlan};
 use super::supply::PoolSupply;
 use crate::context::ClusterView;
 
@@ -76,8 +76,8 @@ fn cheapest_servers<'a>(
     (plan.additions.iter().map(|one| one.pool).collect(), plan.supplies)
 }
 
-fn demands_of<'a>(view: &ClusterView<'a>, node: NodeId) -> Vec<Demand<'a>> {
-    let mut demands: Vec<Demand<'a>> = Vec::new();
+fn demands_of<'a>(view: &ClusterView<'a>, node: NodeId) -> Vec<NeededReplicas<'a>> {
+    let mut demands: Vec<NeededReplicas<'a>> = Vec::new();
     for replica in replicas_to_move(view, node) {
         let (app, resources) = (replica.app, replica.resources);
         if let Some(same) = demands.last_mut().filter(|last| last.app == app && last.spec.resources == resources) {
@@ -87,7 +87,7 @@ fn demands_of<'a>(view: &ClusterView<'a>, node: NodeId) -> Vec<Demand<'a>> {
                 true => Cow::Borrowed(spec),
                 false => Cow::Owned(AppSpec { resources, ..spec.clone() }),
             };
-            demands.push(Demand { app, spec, count: 1 });
+            demands.push(NeededReplicas { app, spec, count: 1 });
         }
     }
     demands

@@ -12,7 +12,7 @@ use super::packing::{Bin, Packing};
 use super::supply::{PoolSupply, ServerSource};
 
 /// Replicas of one app that need a node.
-pub(super) struct Demand<'a> {
+pub(super) struct NeededReplicas<'a> {
     pub app: AppId,
     /// Has the size of one replica as its `resources`.
     pub spec: Cow<'a, AppSpec>,
@@ -104,7 +104,7 @@ impl<'a> ServerPlan<'a> {
     }
 
     /// Returns the cheapest plan that places the demands, in their order, and keeps the headroom free.
-    pub fn cheapest(mut self, demands: &[Demand<'_>]) -> Self {
+    pub fn cheapest(mut self, demands: &[NeededReplicas<'_>]) -> Self {
         // All plans begin by filling the servers that exist.
         self.outcomes = vec![DemandOutcome::default(); demands.len()];
         for (at, demand) in demands.iter().enumerate() {
@@ -139,7 +139,7 @@ impl<'a> ServerPlan<'a> {
         best
     }
 
-    fn rank(&self, demands: &[Demand<'_>]) -> PlanRank {
+    fn rank(&self, demands: &[NeededReplicas<'_>]) -> PlanRank {
         let unplaced = demands.iter().zip(&self.outcomes).map(|(demand, outcome)| demand.count - outcome.placed);
         PlanRank {
             unplaced: unplaced.map(u64::from).sum(),
@@ -148,18 +148,18 @@ impl<'a> ServerPlan<'a> {
         }
     }
 
-    fn lacks(&self, at: usize, demand: &Demand<'_>) -> bool {
+    fn lacks(&self, at: usize, demand: &NeededReplicas<'_>) -> bool {
         self.outcomes[at].placed < demand.count && self.packing.has_checks_left()
     }
 
-    fn place(&mut self, at: usize, Demand { app, spec, .. }: &Demand<'_>) -> bool {
+    fn place(&mut self, at: usize, NeededReplicas { app, spec, .. }: &NeededReplicas<'_>) -> bool {
         let Some(packed) = self.packing.place(*app, spec, spec.resources) else { return false };
         self.outcomes[at].note_placed(packed.bin);
         true
     }
 
     /// Adds servers for the replicas that are left, and then for the headroom.
-    fn complete(&mut self, demands: &[Demand<'_>], preferred: Option<usize>) {
+    fn complete(&mut self, demands: &[NeededReplicas<'_>], preferred: Option<usize>) {
         for (at, demand) in demands.iter().enumerate() {
             while self.lacks(at, demand) && (self.place(at, demand) || self.place_on_new_server(at, demand, preferred))
             {
@@ -179,8 +179,8 @@ impl<'a> ServerPlan<'a> {
         });
     }
 
-    fn place_on_new_server(&mut self, at: usize, demand: &Demand<'_>, preferred: Option<usize>) -> bool {
-        let (view, Demand { app, spec, .. }) = (self.packing.view, demand);
+    fn place_on_new_server(&mut self, at: usize, demand: &NeededReplicas<'_>, preferred: Option<usize>) -> bool {
+        let (view, NeededReplicas { app, spec, .. }) = (self.packing.view, demand);
         let mut pools: Vec<usize> = (0..self.supplies.len()).collect();
         pools.retain(|pool| self.supplies[*pool].mismatch(&view, spec).is_none());
         self.sort_pools(&mut pools, preferred);
@@ -228,7 +228,7 @@ impl<'a> ServerPlan<'a> {
     }
 
     /// Swaps each new server for the cheapest one that does its work. That mostly concerns the last ones, which are not full.
-    fn swap_for_cheaper(&mut self, demands: &[Demand<'_>]) {
+    fn swap_for_cheaper(&mut self, demands: &[NeededReplicas<'_>]) {
         let mut by_cost: Vec<usize> = (0..self.supplies.len()).collect();
         by_cost.sort_by_key(|pool| self.spec(*pool).cost());
         let missing = self.missing_headroom();

@@ -50,7 +50,11 @@ impl<'a> PoolSupply<'a> {
             let facts = &view.state.node(one.node?).filter(|status| !status.facts.is_disk_full)?.facts;
             Some((one.key, Bin { node: one.node, ..Bin::of_facts(facts) }))
         };
-        let below_max = (status.spec.max as usize).saturating_sub(count(&|one| one.may_exist));
+        // A server that shuts down needs its successor before it is gone.
+        let shuts_down = |one: &ObservedServer<'_>| {
+            one.state == PoolServerState::Draining && one.node.is_some_and(|node| view.shutdown_of(node).is_some())
+        };
+        let below_max = (status.spec.max as usize).saturating_sub(count(&|one| one.may_exist && !shuts_down(one)));
         let calls = count(&|one| {
             one.state == PoolServerState::Starting
                 && one.progress.is_some_and(|own| own.ordered_for.is_some() && own.call_ended.is_none())
@@ -135,9 +139,9 @@ impl<'a> PoolSupply<'a> {
     }
 
     /// Returns why the pool adds no server for an app that its servers could run.
-    pub fn obstacle(&self) -> String {
-        let PoolStatus { spec, failure, .. } = self.status;
-        match failure {
+    pub fn obstacle(&self, view: &ClusterView<'_>) -> String {
+        let spec = &self.status.spec;
+        match self.status.recent_failure(view.now) {
             _ if self.is_at_max => format!("pool {} has reached its `max` of {}", spec.name, spec.max),
             // Clients of the app see this text, so it leaves out what the provider has printed.
             Some(_) => format!("pool {} pauses after a failure that `bellows pool ls` shows", spec.name),

@@ -32,8 +32,8 @@ pub struct PoolsStatus {
     pub last_key: u64,
     /// What the pools do for each app with unplaced replicas.
     pub notes: BTreeMap<AppId, String>,
-    /// Apps whose requests are held until a server has booted for them.
-    pub held_apps: BTreeSet<AppId>,
+    /// Apps whose requests are held until a server has booted for them, and when a server was last booting.
+    pub held_apps: BTreeMap<AppId, Timestamp>,
     /// The servers that the pools expect to drain. New replicas avoid them.
     pub unneeded: BTreeMap<NodeId, UnneededKind>,
 }
@@ -137,7 +137,7 @@ impl PoolsStatus {
 
     /// Returns how long an app's requests may wait for the server that is booting for it.
     pub fn wait_for_server(&self, app: AppId) -> Option<Millis> {
-        self.pools.iter().map(|pool| pool.spec.join_timeout).max().filter(|_| self.held_apps.contains(&app))
+        self.pools.iter().map(|pool| pool.spec.join_timeout).max().filter(|_| self.held_apps.contains_key(&app))
     }
 
     /// Returns how long a server for this app may take. Zero if no pool has one.
@@ -166,6 +166,11 @@ impl PoolStatus {
     /// Other pools come first meanwhile. Its pause alone is shorter than the time that the next pool needs to fail.
     pub fn recent_failures(&self, now: Timestamp) -> u32 {
         if now < self.paused_until + FAILURE_COUNTS_FOR { self.failures } else { 0 }
+    }
+
+    /// Returns the latest failure while it still counts.
+    pub fn recent_failure(&self, now: Timestamp) -> Option<&str> {
+        self.failure.as_deref().filter(|_| self.recent_failures(now) > 0)
     }
 
     pub fn recent_server(&self, now: Timestamp) -> Option<&DeliveredServer> {

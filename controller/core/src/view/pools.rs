@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::pools::ServerPhase;
 use crate::plan::retire::drain_deadline;
 use crate::state::pools::DeliveredServer;
 use bellows_types::NodeId;
@@ -78,9 +79,9 @@ impl View<'_> {
 
 fn unconfigured(view: &ClusterView<'_>) -> impl Iterator<Item = PoolRow> {
     let mut pools: BTreeMap<&str, Vec<PoolServerRow>> = BTreeMap::new();
-    for (key, record) in
-        view.model.pools.servers.iter().filter(|(_, record)| view.state.pools.position(&record.pool).is_none())
-    {
+    // The record of a deleted server stays for some minutes, and for good if its pool is removed meanwhile.
+    let records = view.model.pools.servers.iter().filter(|(_, record)| record.phase != ServerPhase::Deleting);
+    for (key, record) in records.filter(|(_, record)| view.state.pools.position(&record.pool).is_none()) {
         let row = PoolServerRow {
             key: key.clone(),
             state: PoolServerState::Foreign.into(),
@@ -88,7 +89,7 @@ fn unconfigured(view: &ClusterView<'_>) -> impl Iterator<Item = PoolRow> {
         };
         pools.entry(&record.pool).or_default().push(row);
     }
-    let problem = "the leader is not configured with this pool; start every controller with the same --pools";
+    let problem = "the leader is not configured with this pool; start every controller with the same --pools, and remove a pool only when it has no servers";
     pools.into_iter().map(|(name, servers)| PoolRow {
         name: name.to_owned(),
         spec: None,
@@ -156,11 +157,12 @@ fn detail_of_active(view: &ClusterView<'_>, pool: &PoolStatus, node: Option<Node
         Some(UnneededKind::Replaceable(pools)) => {
             let mut names: Vec<&str> = pools.iter().map(|at| &*view.state.pools.pools[*at].spec.name).collect();
             names.dedup();
-            format!(
-                "cheaper servers of pool {} can replace it, and are requested in {} at the earliest",
-                names.join(" and "),
-                pool.unneeded_since.first().copied().unwrap_or(view.now) + pool.wait_before_replacement() - view.now
-            )
+            let due = pool.unneeded_since.first().copied().unwrap_or(view.now) + pool.wait_before_replacement();
+            let when = match view.now < due {
+                true => format!("in {} at the earliest", due - view.now),
+                false => "when other servers have finished starting or leaving".to_owned(),
+            };
+            format!("cheaper servers of pool {} can replace it, and are requested {when}", names.join(" and "))
         }
     }
 }
@@ -180,9 +182,9 @@ fn problems(view: &ClusterView<'_>, pool: &PoolStatus, servers: &[ObservedServer
         pool.list_error
             .as_ref()
             .map(|error| with_advice(error, "repair the provider, because no server is deleted meanwhile")),
-        pool.failure
-            .as_ref()
-            .map(|failure| with_advice(failure, "check the provider and the server's start-up script")),
+        pool.recent_failure(view.now).map(|failure| {
+            with_advice(failure, "other pools are tried first. Unless it is out of stock, check the provider and the server's start-up script")
+        }),
         undeleted.map(|(key, error)| {
             with_advice(&format!("server {key}: {error}"), "repair the provider, or delete the server yourself")
         }),

@@ -3,7 +3,7 @@
 use bellows_core::ids::{AppId, NodeId};
 use bellows_core::input::Request;
 use bellows_core::model::command::NodeState;
-use bellows_types::app::{Constraint, ConstraintOperator, DisruptionBudget};
+use bellows_types::app::{Constraint, ConstraintOperator, DisruptionBudget, Scale};
 use bellows_types::pool::{HourlyPrice, PoolHeadroom, PoolSpec};
 use bellows_types::{AppSpec, Millis};
 
@@ -190,5 +190,33 @@ fn requests_are_held_while_their_server_boots_and_not_when_none_is_coming() {
     assert_eq!((own.running(), hold_time(&own.cluster, web)), (1, Millis(260_000)));
     own.cluster.hold(NodeId(1), web, 0, 1);
     own.run(2);
+    assert!(hold_time(&own.cluster, web) < Millis(60_000));
+}
+
+#[test]
+fn a_failure_is_no_problem_any_more_after_an_hour() {
+    let mut own = PoolCluster::new(pool(), app("web", 3));
+    own.out_of_stock = Some("burst");
+    own.run(8);
+    own.cluster.accept(scale("web", 2));
+    own.run(3_500);
+    assert!(own.cluster.core.view().pools()[0].problems[0].contains("out of stock"));
+    own.run(200);
+    assert_eq!(own.cluster.core.view().pools()[0].problems, [""; 0]);
+}
+
+#[test]
+fn requests_are_also_held_beside_ready_replicas_but_not_for_ever() {
+    let mut own =
+        PoolCluster::new(pool(), AppSpec { scale: Scale::Fixed { replicas: 2 }, ..crate::room::spec("web", |_| {}) });
+    own.run(8);
+    let web = own.cluster.app("web");
+    own.cluster.accept(scale("web", 3));
+    own.cluster.hold(NodeId(1), web, 1, 1);
+    own.run(8);
+    assert_eq!((own.running(), hold_time(&own.cluster, web)), (2, Millis(260_000)));
+    own.run_with_boots(100);
+    assert_eq!((own.running(), hold_time(&own.cluster, web)), (3, Millis(260_000)));
+    own.run(120);
     assert!(hold_time(&own.cluster, web) < Millis(60_000));
 }

@@ -104,10 +104,10 @@ fn the_replicas_of_the_leaving_server_stop_before_those_of_another_drain() {
     cluster.run(Millis(7_000));
     set_state(&mut cluster, NodeState::Active);
     assert_eq!([LEAVING, NodeId(2)].map(|node| running_on(&cluster, node)), [2, 2]);
-    let drain = NodeState::Draining { deadline: cluster.now + Millis(600_000) };
-    cluster.accept(Request::SetNodeState { node: "n2".to_owned(), state: drain });
     announce(&mut cluster, LEAVING, 60);
     cluster.run(Millis(2_000));
+    let drain = NodeState::Draining { deadline: cluster.now + Millis(600_000) };
+    cluster.accept(Request::SetNodeState { node: "n2".to_owned(), state: drain });
     cluster.join("n3", resources(1_000, 1_024), Default::default());
     cluster.run(Millis(5_000));
     assert_eq!([LEAVING, NodeId(2)].map(|node| running_on(&cluster, node)), [0, 2]);
@@ -192,6 +192,18 @@ fn a_pool_orders_servers_for_all_replicas_at_once_and_deletes_the_old_one() {
     own.run(30);
     assert_eq!(own.deleted, own.created[..1]);
     assert_eq!((own.created.len(), own.cluster.running(own.cluster.app("web")).len()), (4, 8));
+}
+
+#[test]
+fn a_pool_at_its_max_replaces_a_server_during_its_notice() {
+    let mut own = PoolCluster::new(PoolSpec { max: 1, ..pool() }, app("web", 4));
+    own.run_with_boots(20);
+    announce(&mut own.cluster, NodeId(2), 120);
+    for _ in 0..40 {
+        own.run_with_boots(1);
+        assert!(own.running() >= 4, "{}", own.explained());
+    }
+    assert_eq!((own.created.len(), &own.deleted[..]), (2, &own.created[..1]));
 }
 
 #[test]
