@@ -15,6 +15,7 @@ mod builds;
 mod capabilities;
 mod cli;
 mod client_only;
+mod cluster_images;
 #[cfg(feature = "server")]
 mod demo;
 #[cfg(feature = "server")]

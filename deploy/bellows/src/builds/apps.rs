@@ -10,7 +10,8 @@ use bellows_types::image_name::{NOT_BUILT, short_name};
 use clap::Args;
 
 use super::dockerfile::DockerfileNeeds;
-use super::{BuilderFlag, NamedBuild, build_and_load, cluster_images};
+use super::{BuilderFlag, NamedBuild, build_and_load};
+use crate::cluster_images::cluster_images;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;

@@ -27,7 +27,6 @@ use std::path::Path;
 
 use bellows_appfile::ImageBuild;
 use bellows_image::{Error as ImageError, ImageSelector, Store};
-use bellows_proto::operator::{Image, ListImagesRequest};
 use bellows_types::Architecture;
 use bellows_types::capability::ARCHITECTURES;
 use tempfile::TempDir;
@@ -61,22 +60,6 @@ impl NamedBuild {
     fn title(&self) -> String {
         if self.names.is_empty() { &self.build.tags } else { &self.names }.join(", ")
     }
-}
-
-pub struct ClusterImages {
-    pub images: Vec<Image>,
-    /// Of the nodes and pools. Never empty.
-    pub architectures: BTreeSet<Architecture>,
-}
-
-pub async fn cluster_images(connection: &mut Connection) -> Result<ClusterImages, Failure> {
-    let request = ListImagesRequest { tenant: connection.named_tenant() };
-    let listed = connection.call(async |client| client.list_images(request.clone()).await).await?;
-    let mut architectures: BTreeSet<_> = listed.architectures.iter().filter_map(|name| name.parse().ok()).collect();
-    if architectures.is_empty() {
-        architectures.insert(Architecture::default());
-    }
-    Ok(ClusterImages { images: listed.images, architectures })
 }
 
 /// One run of the builder.

@@ -7,6 +7,7 @@ use clap::Args;
 
 use super::image_load;
 use crate::builds::{self, BuildTarget, BuilderFlag, NamedBuild};
+use crate::cluster_images::cluster_images;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -95,7 +96,7 @@ pub async fn run(arguments: ImageBuildArgs, globals: &Globals) -> Result<(), Fai
     let build = named_build(arguments)?;
     let mut connection = Connection::open(globals)?;
     // An unreachable cluster is reported before the build, which may take minutes.
-    let cluster = builds::cluster_images(&mut connection).await?;
+    let cluster = cluster_images(&mut connection).await?;
     let uploads = builds::build_and_load(&[build], &cluster.architectures, builder, &connection, globals).await?;
     image_load::print(&uploads, false, globals)
 }

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::capabilities::LeaderCapabilities;
+use crate::cluster_images::cluster_images;
 use crate::connection::{Connection, UPLOAD_TIMEOUT};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -79,7 +80,7 @@ pub async fn run(arguments: ImageLoadArgs, globals: &Globals) -> Result<(), Fail
         uploads.push(upload);
     }
     if !globals.json() {
-        let in_cluster = crate::builds::cluster_images(&mut connection).await?.architectures;
+        let in_cluster = cluster_images(&mut connection).await?.architectures;
         uploads.iter().for_each(|upload| note_lacking_architectures(&upload.image, &in_cluster));
     }
     print(&uploads, arguments.all, globals)
