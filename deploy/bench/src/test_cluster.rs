@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bellows_cli::connection::{self, Connection};
-use bellows_cli::failure::Failure;
+use bellows_cli::failure::{Failure, FailureKind};
 use bellows_cli::globals::Globals;
 use bellows_cli::log_stream::LogStream;
 use bellows_cli::requests;
@@ -165,7 +165,11 @@ impl TestCluster {
                 idempotency_key: connection::idempotency_key(),
                 ..Default::default()
             };
-            self.connection.call(async |client| client.remove_app(request.clone()).await).await?;
+            match self.connection.call(async |client| client.remove_app(request.clone()).await).await {
+                // A removed app is listed until its replicas have stopped.
+                Err(failure) if failure.kind() == FailureKind::NotFound => {}
+                removed => drop(removed?),
+            }
         }
         self.wait_until_empty().await?;
         self.processes.end()
