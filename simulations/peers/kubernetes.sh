@@ -157,8 +157,8 @@ cost(f"with {N} replicas")
 say(f"{N} -> 0", "%.3f s until no server runs" % change(0)[0])
 change(ROLL)
 say(f"rollout of {ROLL}", times(change(ROLL, "v2")))
-if sys.argv[1] == "bellows":  # by default it tries one replica for 5 s first, and Kubernetes does not
-    say(f"rollout of {ROLL}, min_ready 0s", times(change(ROLL, "v3", "min_ready: 0s")))
+if sys.argv[1] == "bellows":  # by default it tests a new revision and compares its errors, and Kubernetes does neither
+    say(f"rollout of {ROLL}, no checks", times(change(ROLL, "v3", "min_ready: 0s, stop_on_errors: false")))
 PY
 }
 
