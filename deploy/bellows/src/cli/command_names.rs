@@ -15,7 +15,8 @@ const OTHER_TEXTS: [&str; 3] = ["authority of ", "launcher:", "--test "];
 const SKIPPED_FILES: [&str; 2] = ["command_names.rs", "commands.md"];
 
 /// Folders and files with texts that users read, below the workspace. Tests are left out: they run invalid commands on purpose.
-const SOURCES: [&str; 13] = [
+const SOURCES: [&str; 14] = [
+    "CHANGELOG.md",
     "README.md",
     "docs",
     "proto",

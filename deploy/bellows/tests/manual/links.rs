@@ -9,7 +9,7 @@ fn pages() -> Vec<PathBuf> {
     let entries = folders.flat_map(|folder| std::fs::read_dir(root().join(folder)).expect("the manual is there"));
     let mut pages: Vec<_> = entries.map(|entry| entry.expect("a readable entry").path()).collect();
     pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
-    pages.push(root().join("README.md"));
+    pages.extend(["README.md", "CHANGELOG.md"].map(|name| root().join(name)));
     pages
 }
 

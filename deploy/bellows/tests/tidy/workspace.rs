@@ -4,7 +4,8 @@
 const ENTRIES: [&str; 8] =
     ["Cargo.toml", "README.md", "agent", "controller", "deploy", "proto", "runtime", "simulations"];
 /// Optional entries. Names with a leading dot, such as .git and .ci, are allowed too.
-const OPTIONAL_ENTRIES: [&str; 6] = ["Cargo.lock", "docs", "LICENSE", "clippy.toml", "rustfmt.toml", "target"];
+const OPTIONAL_ENTRIES: [&str; 7] =
+    ["CHANGELOG.md", "Cargo.lock", "docs", "LICENSE", "clippy.toml", "rustfmt.toml", "target"];
 
 /// The only crate with `unsafe`. A crate cannot relax the inherited `forbid(unsafe_code)`, so it has its own list of lints.
 const OWN_LINTS: &str = "bellows-runtime";
