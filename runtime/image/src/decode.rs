@@ -6,10 +6,11 @@ use std::io::{self, BufReader, Read};
 use sha2::{Digest as _, Sha256};
 
 use super::digest::Digest;
+use super::encoding::ArchiveEncoding;
 use super::entry::{self, EntryAction, LayerEntry};
 use super::error::{Error, Result};
 use super::limits::ImageLimits;
-use super::metadata::{LayerBlob, LayerEncoding};
+use super::metadata::LayerBlob;
 use super::read_ahead::ReadAhead;
 use super::refusal::{EntryRejection, EntryRule};
 use super::tar_reader::TarReader;
@@ -72,8 +73,11 @@ pub(super) fn walk(
     totals: &mut UnpackedTotals,
     visit: &mut Visit<'_>,
 ) -> Result<()> {
-    let unreadable = |source| Error::UnreadableLayer { layer: layer.digest, expected: layer.encoding.name(), source };
-    let decoder = decoder(blob, layer.encoding).map_err(unreadable)?;
+    // Tools write wrong media types, which containerd and Docker ignore too.
+    let (encoding, blob) =
+        ArchiveEncoding::peek(blob).map_err(|source| unreadable_as(layer, layer.declared, source))?;
+    let unreadable = |source| unreadable_as(layer, encoding, source);
+    let decoder = decoder(blob, encoding).map_err(unreadable)?;
     let mut archive =
         TarReader::new(MeteredReader::new(decoder, layer.bytes, totals.bytes, limits), limits.header_bytes);
     let mut place = "(first)".to_owned();
@@ -91,6 +95,10 @@ pub(super) fn walk(
             actual => Err(Error::WrongDiffId { layer: layer.digest, expected: diff_id.to_string(), actual }),
         },
     }
+}
+
+fn unreadable_as(layer: &LayerBlob, encoding: ArchiveEncoding, source: io::Error) -> Error {
+    Error::UnreadableLayer { layer: layer.digest, expected: encoding.name(), source }
 }
 
 /// `place` is the name of the current entry, for messages.
@@ -118,13 +126,13 @@ fn visit_entries(
     Ok(())
 }
 
-fn decoder(blob: File, encoding: LayerEncoding) -> io::Result<Box<dyn Read>> {
+fn decoder(blob: impl Read + Send + 'static, encoding: ArchiveEncoding) -> io::Result<Box<dyn Read>> {
     let blob = BufReader::with_capacity(CHUNK_BYTES, blob);
     Ok(match encoding {
-        LayerEncoding::Plain => Box::new(blob),
-        LayerEncoding::Gzip => Box::new(ReadAhead::start(flate2::bufread::MultiGzDecoder::new(blob))?),
+        ArchiveEncoding::Plain => Box::new(blob),
+        ArchiveEncoding::Gzip => Box::new(ReadAhead::start(flate2::bufread::MultiGzDecoder::new(blob))?),
         // zstd limits its window to 128 MiB by default.
-        LayerEncoding::Zstd => Box::new(ReadAhead::start(zstd::Decoder::with_buffer(blob)?)?),
+        ArchiveEncoding::Zstd => Box::new(ReadAhead::start(zstd::Decoder::with_buffer(blob)?)?),
     })
 }
 

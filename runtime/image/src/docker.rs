@@ -3,16 +3,15 @@
 //! Older archives contain `<config digest>.json` and `<id>/layer.tar`, which may be links to each other. Newer ones also contain an OCI layout.
 //! Layers are uncompressed, so their digests are the config's diff ids, which are checked as for any image.
 
-use std::os::unix::fs::FileExt;
-
 use oci_spec::image::{Descriptor, ImageManifest, ImageManifestBuilder, MediaType, SCHEMA_VERSION, Sha256Digest};
 use serde::Deserialize;
 
 use super::digest::Digest;
+use super::encoding::ArchiveEncoding;
 use super::error::{Error, Result, io_error};
 use super::limits::ImageLimits;
 use super::load::StagedBlobs;
-use super::metadata::{LayerBlob, LayerEncoding};
+use super::metadata::LayerBlob;
 use super::select::{ImageCandidate, ImageSelector, SelectedManifest, select};
 use super::source::ImageSource;
 
@@ -73,7 +72,7 @@ fn stage_one(
     for (position, member) in image.layers.iter().enumerate() {
         if let Some(digest) = settings["rootfs"]["diff_ids"][position].as_str().and_then(|text| text.parse().ok()) {
             let (_, bytes) = source.require(member)?;
-            if staged.skip_if_known(&LayerBlob { digest, bytes, encoding: LayerEncoding::Plain }, &digest, member) {
+            if staged.skip_if_known(&LayerBlob { digest, bytes, declared: ArchiveEncoding::Plain }, &digest, member) {
                 layers.push(descriptor(MediaType::ImageLayer, &digest, bytes));
                 continue;
             }
@@ -106,12 +105,10 @@ fn promised_blob(member: &str) -> Option<Digest> {
 
 /// Detects the compression by the first bytes, because `docker save` does not record it.
 fn layer_type(staged: &StagedBlobs<'_>, digest: &Digest) -> Result<MediaType> {
-    let mut magic = [0; 4];
-    let known = staged.open(digest)?.read_at(&mut magic, 0).map_err(io_error("read", staged.path(digest)))?;
-    Ok(match &magic[..known] {
-        [0x1f, 0x8b, ..] => MediaType::ImageLayerGzip,
-        [0x28, 0xb5, 0x2f, 0xfd] => MediaType::ImageLayerZstd,
-        _ => MediaType::ImageLayer,
+    Ok(match ArchiveEncoding::detect(&staged.open(digest)?).map_err(io_error("read", staged.path(digest)))? {
+        ArchiveEncoding::Plain => MediaType::ImageLayer,
+        ArchiveEncoding::Gzip => MediaType::ImageLayerGzip,
+        ArchiveEncoding::Zstd => MediaType::ImageLayerZstd,
     })
 }
 

@@ -26,7 +26,7 @@ const FORMAT: u32 = 1;
 ///
 /// An index is published only after these claims were checked against the content, so a false claim finds none.
 pub(super) fn key(layer: &LayerBlob, diff_id: &Digest) -> Digest {
-    Digest::of(format!("{FORMAT} {} {} {} {diff_id}", layer.digest, layer.bytes, layer.encoding.name()).as_bytes())
+    Digest::of(format!("{FORMAT} {} {} {} {diff_id}", layer.digest, layer.bytes, layer.declared.name()).as_bytes())
 }
 
 pub(super) struct IndexedEntry {

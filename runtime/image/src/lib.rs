@@ -9,7 +9,7 @@
 //! Reading order:
 //! - [`store`]: what is kept, and how several processes share it
 //! - `source`, `image_folder`, `select`, `docker`, `metadata`, `load`, `layer_cache`: loading images from files
-//! - `decode` (tar archives), `entry` (one entry, checked), `plan` (what it does to the tree), `write` (doing it), `unpack`
+//! - `encoding`, `decode` (tar archives), `entry` (one entry, checked), `plan` (what it does to the tree), `write` (doing it), `unpack`
 //! - `layer_index`, `sharing`, `assemble`: linking the files of layers that another image has unpacked
 //! - `verify`: unpacking without writing
 //! - `remote`, `download`: manifests and blobs that arrive over the network
@@ -34,6 +34,7 @@ mod digest;
 mod docker;
 mod download;
 mod elf;
+mod encoding;
 mod entry;
 mod error;
 pub mod files;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest, MediaType};
 
 use super::digest::Digest;
+use super::encoding::ArchiveEncoding;
 use super::error::{Error, Result};
 use super::limits::ImageLimits;
 
@@ -35,35 +36,19 @@ pub struct Blob {
     pub kind: BlobKind,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LayerEncoding {
-    Plain,
-    Gzip,
-    Zstd,
-}
-
-impl LayerEncoding {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Plain => "tar archive",
-            Self::Gzip => "gzip-compressed tar archive",
-            Self::Zstd => "zstd-compressed tar archive",
-        }
-    }
-
-    fn of(media_type: &MediaType) -> Option<Self> {
-        match media_type {
-            MediaType::ImageLayer | MediaType::ImageLayerNonDistributable => Some(Self::Plain),
-            MediaType::ImageLayerGzip | MediaType::ImageLayerNonDistributableGzip => Some(Self::Gzip),
-            MediaType::ImageLayerZstd | MediaType::ImageLayerNonDistributableZstd => Some(Self::Zstd),
-            MediaType::Other(text) => match text.as_str() {
-                DOCKER_LAYER => Some(Self::Plain),
-                DOCKER_LAYER_GZIP | DOCKER_FOREIGN_GZIP => Some(Self::Gzip),
-                DOCKER_LAYER_ZSTD => Some(Self::Zstd),
-                _ => None,
-            },
+/// Returns `None` for a media type that is no layer's.
+fn declared_encoding(media_type: &MediaType) -> Option<ArchiveEncoding> {
+    match media_type {
+        MediaType::ImageLayer | MediaType::ImageLayerNonDistributable => Some(ArchiveEncoding::Plain),
+        MediaType::ImageLayerGzip | MediaType::ImageLayerNonDistributableGzip => Some(ArchiveEncoding::Gzip),
+        MediaType::ImageLayerZstd | MediaType::ImageLayerNonDistributableZstd => Some(ArchiveEncoding::Zstd),
+        MediaType::Other(text) => match text.as_str() {
+            DOCKER_LAYER => Some(ArchiveEncoding::Plain),
+            DOCKER_LAYER_GZIP | DOCKER_FOREIGN_GZIP => Some(ArchiveEncoding::Gzip),
+            DOCKER_LAYER_ZSTD => Some(ArchiveEncoding::Zstd),
             _ => None,
-        }
+        },
+        _ => None,
     }
 }
 
@@ -71,7 +56,8 @@ impl LayerEncoding {
 pub(super) struct LayerBlob {
     pub digest: Digest,
     pub bytes: u64,
-    pub encoding: LayerEncoding,
+    /// What the media type says. It only names the layer's index: the content decides how the layer is read.
+    pub declared: ArchiveEncoding,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,14 +163,14 @@ fn check_config_type(digest: Digest, config: &Descriptor) -> Result<()> {
 
 fn layer_blob(image: Digest, layer: &Descriptor, limits: &ImageLimits) -> Result<LayerBlob> {
     let digest = digest_of(layer)?;
-    let Some(encoding) = LayerEncoding::of(layer.media_type()) else {
+    let Some(declared) = declared_encoding(layer.media_type()) else {
         let media_type = layer.media_type();
         let why = format!(
             "layer {digest} has the media type {media_type}; known are tar, tar+gzip and tar+zstd, convert it with `skopeo copy`"
         );
         return Err(unusable(image, why));
     };
-    Ok(LayerBlob { digest, bytes: bounded("layer", layer, limits.blob_bytes)?, encoding })
+    Ok(LayerBlob { digest, bytes: bounded("layer", layer, limits.blob_bytes)?, declared })
 }
 
 fn bounded(what: &str, descriptor: &Descriptor, limit: u64) -> Result<u64> {

@@ -13,6 +13,7 @@ use rustix::io::Errno;
 use tar::EntryType;
 
 use super::blobs::{copy_hashed, read_bounded};
+use super::encoding::ArchiveEncoding;
 use super::error::{Error, Result, io_error, os_error};
 use super::image_folder::ImageFolder;
 use super::limits::ImageLimits;
@@ -108,12 +109,10 @@ fn open_archive(path: &Path, scratch: &Path, limits: &ImageLimits) -> Result<Sou
 }
 
 fn decompressed(file: File, path: &Path, scratch: &Path, limits: &ImageLimits) -> Result<File> {
-    let mut magic = [0; 4];
-    let known = file.read_at(&mut magic, 0).map_err(io_error("read", path))?;
-    let mut decoder: Box<dyn Read> = match &magic[..known] {
-        [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(file)),
-        [0x28, 0xb5, 0x2f, 0xfd] => Box::new(zstd::Decoder::new(file).map_err(io_error("decompress", path))?),
-        _ => return Ok(file),
+    let mut decoder: Box<dyn Read> = match ArchiveEncoding::detect(&file).map_err(io_error("read", path))? {
+        ArchiveEncoding::Gzip => Box::new(flate2::read::MultiGzDecoder::new(file)),
+        ArchiveEncoding::Zstd => Box::new(zstd::Decoder::new(file).map_err(io_error("decompress", path))?),
+        ArchiveEncoding::Plain => return Ok(file),
     };
     let plain = scratch.join("archive.tar");
     copy_hashed(&mut decoder, &plain, &format!("{}, decompressed,", path.display()), limits.unpacked_bytes)?;

@@ -1,5 +1,6 @@
 //! Images share the files of their common layers.
 
+mod encodings;
 mod equivalence;
 mod uploads;
 

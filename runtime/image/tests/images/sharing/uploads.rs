@@ -15,7 +15,7 @@ fn check(test: &TestStore) -> Result<ImageUpload> {
     )
 }
 
-fn check_layout(test: &TestStore, image: &TestImage) -> Result<ImageUpload> {
+pub(super) fn check_layout(test: &TestStore, image: &TestImage) -> Result<ImageUpload> {
     image.write_layout(&test.path("source"), "1").expect("writable");
     check(test)
 }

@@ -157,11 +157,6 @@ fn unusable_metadata_is_refused() -> TestResult {
     check_metadata("unknown layer", |blobs| in_manifest(blobs, "tar+gzip", "tar+lzma"), unusable)?;
     check_metadata("artifact", |blobs| in_manifest(blobs, "image.config.v1", "image.cake.v1"), unusable)?;
     check_metadata(
-        "mislabelled",
-        |blobs| in_manifest(blobs, "tar+gzip", "tar+zstd"),
-        |error| matches!(error, Error::UnreadableLayer { .. }),
-    )?;
-    check_metadata(
         "negative size",
         |blobs| in_manifest(blobs, r#""size":"#, r#""size":-"#),
         |error| matches!(error, Error::Metadata { .. }),
