@@ -1,26 +1,26 @@
 //! Connects to a source as a replica of the app would: to other apps through the ingress, and to other hosts only if its egress allows it.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_agent_core::names::{CallerScope, NameScope};
+use bellows_client::HostResolver;
 use bellows_proto::node::MetricAssignment;
 use bellows_registry::blocking;
 use bellows_runtime::egress_refusal;
 use bellows_types::app::metrics::SourceOptions;
+use bellows_types::error_chain;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use super::{SourceResult, tls};
 use crate::data_plane::DataPlane;
 use crate::replicas::launch::egress_targets;
 
-/// A lookup blocks its thread, also after its reading has timed out.
-const MAX_LOOKUPS: usize = 128;
 /// The delay between connection attempts that RFC 8305 recommends.
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 
@@ -31,7 +31,7 @@ pub(crate) struct SourceDialer {
     data_plane: DataPlane,
     /// Makes the pairs of TCP sockets of which the ingress gets one end.
     loopback: Mutex<Option<TcpListener>>,
-    lookups: Arc<Semaphore>,
+    resolver: HostResolver,
 }
 
 /// The network and the secrets of one app.
@@ -43,7 +43,7 @@ pub(super) struct SourceNetwork {
 
 impl SourceDialer {
     pub(crate) fn new(data_plane: DataPlane) -> Arc<Self> {
-        Arc::new(Self { data_plane, loopback: Mutex::default(), lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)) })
+        Arc::new(Self { data_plane, loopback: Mutex::default(), resolver: HostResolver::default() })
     }
 
     async fn socket_pair(&self) -> io::Result<(TcpStream, std::net::TcpStream)> {
@@ -122,11 +122,12 @@ impl SourceNetwork {
 
     /// Replicas have only IPv4.
     async fn look_up(&self, host: &str, port: u16) -> SourceResult<Vec<SocketAddrV4>> {
-        let permit = self.dialer.lookups.clone().acquire_owned().await.map_err(|error| error.to_string())?;
-        let target = (host.to_owned(), port);
-        let (found, _permit) = blocking(move || (target.to_socket_addrs(), permit)).await;
-        let only_ipv4 = |address| if let SocketAddr::V4(address) = address { Some(address) } else { None };
-        Ok(found.map_err(|error| error.to_string())?.filter_map(only_ipv4).collect())
+        let found = self.dialer.resolver.look_up(host).await.map_err(|error| error_chain(&error))?;
+        let only_ipv4 = |address| match address {
+            SocketAddr::V4(address) => Some(SocketAddrV4::new(*address.ip(), port)),
+            SocketAddr::V6(_) => None,
+        };
+        Ok(found.into_iter().filter_map(only_ipv4).collect())
     }
 
     /// The address that was checked is the one that is used, whatever the name resolves to later.

@@ -13,13 +13,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellows_client::retry_after_slow_lookup;
 use bellows_proto::node::{self as wire, FromAgent, from_agent};
 use bellows_types::app::metrics::{READ_TIMEOUT, REPEAT_READING_AFTER, SourceOptions};
 use bellows_types::app::{MetricPolicy, MetricSource, MetricValue};
 use bellows_types::metric_reading::{MetricReading, MissingValue};
 use bellows_types::wire::{InvalidField, convert_all};
-use bellows_types::{AppId, Millis};
-use tokio::sync::mpsc;
+use bellows_types::{AppId, Millis, error_chain};
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -83,12 +84,11 @@ async fn read_regularly(network: SourceNetwork, metric: MetricPolicy, readings: 
     // Sources that were assigned together are not read at the same moments.
     let mut ticks = tokio::time::interval_at(Instant::now() + period.mul_f64(rand::random()), period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut redis = None;
+    let redis = Mutex::new(None);
     let mut reported = None;
     loop {
-        let result = tokio::time::timeout(duration(READ_TIMEOUT), read(&network, &metric.source, &mut redis)).await;
-        let result =
-            result.unwrap_or_else(|_| Err(format!("the source has not answered within {READ_TIMEOUT}").into()));
+        let result = retry_after_slow_lookup(|| read_in_time(&network, &metric.source, &redis)).await;
+        let result = result.unwrap_or_else(|error| Err(error_chain(&error).into()));
         let has_failed = result.is_err();
         let is_known = |(at, earlier): &(Instant, ReadingResult)| {
             *earlier == result && at.elapsed() < duration(REPEAT_READING_AFTER)
@@ -106,13 +106,27 @@ async fn read_regularly(network: SourceNetwork, metric: MetricPolicy, readings: 
             }
         }
         if has_failed {
-            redis.iter_mut().for_each(RedisReader::disconnect);
             // A long period must not prolong a short failure.
             tokio::time::sleep(RETRY_DELAY.max(period.min(duration(READ_TIMEOUT)))).await;
         } else {
             ticks.tick().await;
         }
     }
+}
+
+/// The lock is never contended. It only lets a closure lend the reader to one attempt after the other.
+async fn read_in_time(
+    network: &SourceNetwork,
+    source: &MetricSource,
+    redis: &Mutex<Option<RedisReader>>,
+) -> ReadingResult {
+    let mut redis = redis.lock().await;
+    let result = tokio::time::timeout(duration(READ_TIMEOUT), read(network, source, &mut redis)).await;
+    let result = result.unwrap_or_else(|_| Err(format!("the source has not answered within {READ_TIMEOUT}").into()));
+    if result.is_err() {
+        redis.iter_mut().for_each(RedisReader::disconnect);
+    }
+    result
 }
 
 async fn read(network: &SourceNetwork, source: &MetricSource, redis: &mut Option<RedisReader>) -> ReadingResult {

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellows_client::{connect, endpoint, is_certificate_error, mutual_tls, raft_endpoint};
+use bellows_client::{connect_within, endpoint, is_certificate_error, mutual_tls, raft_endpoint};
 use bellows_proto::member::Envelope;
 use bellows_proto::member::members_client::MembersClient;
 use tokio::sync::{mpsc, watch};
@@ -100,7 +100,7 @@ impl Peers {
         let endpoint =
             raft_endpoint(address, &self.authority_pem, Identity::from_pem(&own.certificate_pem, &own.key_pem))
                 .map_err(|error| Status::unavailable(error.to_string()))?;
-        let mut client = MembersClient::new(in_time(connect(&endpoint)).await?);
+        let mut client = MembersClient::new(connect_within(&endpoint, SILENT_AFTER).await?);
         Ok((self.introduce(&mut client).await?, client))
     }
 

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
 use tonic::Status;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
+use crate::lookup::{HostResolver, LOOKUP_TIMEOUT, retry_after_slow_lookup};
 use crate::pinned::PinnedAuthority;
 use crate::renamed::AnyController;
 use crate::token::JoinToken;
@@ -96,10 +99,27 @@ pub fn join_endpoint(address: &str, token: &JoinToken) -> Result<Endpoint, DialE
 
 /// Connects within a time limit that includes the TLS handshake: a process that hangs still accepts connections.
 pub async fn connect(endpoint: &Endpoint) -> Result<Channel, Status> {
-    tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect())
-        .await
-        .map_err(|_| Status::unavailable("it is unreachable, or it accepts connections, but does not answer"))?
-        .map_err(|error| Status::from_error(Box::new(error)))
+    connect_within(endpoint, CONNECT_TIMEOUT).await
+}
+
+/// Connects within another time limit. The lookup of a host name does not count towards it.
+pub async fn connect_within(endpoint: &Endpoint, limit: Duration) -> Result<Channel, Status> {
+    let look_up =
+        |name: Name| async move { HostResolver::for_controllers().look_up(name.as_str()).await.map(Vec::into_iter) };
+    let mut connector = HttpConnector::new_with_resolver(tower::service_fn(look_up));
+    connector.enforce_http(false);
+    connector.set_nodelay(endpoint.get_tcp_nodelay());
+    connector.set_connect_timeout(endpoint.get_connect_timeout());
+    // With a connector, tonic counts lookups towards this timeout, also when the channel connects again by itself.
+    let endpoint = endpoint.clone().connect_timeout(LOOKUP_TIMEOUT + limit);
+
+    let attempt = || async {
+        tokio::time::timeout(limit, endpoint.connect_with_connector(connector.clone()))
+            .await
+            .map_err(|_| Status::unavailable("it is unreachable, or it accepts connections, but does not answer"))?
+            .map_err(|error| Status::from_error(Box::new(error)))
+    };
+    retry_after_slow_lookup(attempt).await.map_err(|error| Status::unavailable(bellows_types::error_chain(&error)))?
 }
 
 /// Returns the position and the channel of the first endpoint that answers, or the error of the first in the list.

@@ -1,7 +1,8 @@
-//! Connections to controllers, for agents, commands and other controllers.
+//! Connections to controllers, for agents, commands and other controllers. `lookup` also serves connections to other hosts.
 
 mod credential;
 mod dial;
+mod lookup;
 mod pinned;
 mod renamed;
 mod token;
@@ -9,9 +10,10 @@ mod trust;
 
 pub use credential::{Credential, CredentialError};
 pub use dial::{
-    DialError, RAFT_SERVER_NAME, SERVER_NAME, anonymous_tls, connect, connect_any, endpoint, join_endpoint, mutual_tls,
-    raft_endpoint, with_scheme,
+    DialError, RAFT_SERVER_NAME, SERVER_NAME, anonymous_tls, connect, connect_any, connect_within, endpoint,
+    join_endpoint, mutual_tls, raft_endpoint, with_scheme,
 };
+pub use lookup::{HostResolver, LookupError, retry_after_slow_lookup};
 pub use token::{JoinToken, TokenError};
 use tonic::{Code, Status};
 pub use trust::is_certificate_error;

@@ -30,7 +30,13 @@ install_packages() {
 
 # Sets $problem if it fails, and $may_pass if another attempt can succeed.
 download_from() {
-    if ! status=$(curl --disable --silent --show-error --http2 --noproxy '*' --connect-timeout 5 --speed-limit 1000 --speed-time 30 \
+    # curl counts the lookup of a host name towards this time, and each silent name server takes 5 s.
+    case ${1%:*} in
+    \[*) seconds=5 ;;
+    *[!0-9.]*) seconds=25 ;;
+    *) seconds=5 ;;
+    esac
+    if ! status=$(curl --disable --silent --show-error --http2 --noproxy '*' --connect-timeout "$seconds" --speed-limit 1000 --speed-time 30 \
         --cacert "$work/authority" --connect-to "::$1" --header "@$work/header" --output "$work/bellows" --write-out '%{http_code}' \
         "https://$certificate_name$download_path$sha256" 2>"$work/error"); then
         problem=$(head -n 1 "$work/error") may_pass=yes
