@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use bellows_core::model::acme::AcmeSettings;
+use bellows_registry::http_client_builder;
 use bytes::Bytes;
 use http::StatusCode;
 use http::header::RETRY_AFTER;
@@ -14,6 +15,7 @@ use http_body_util::{BodyExt, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use reqwest::{Certificate, Client};
 
+/// Includes the name lookup, which takes 10 s with two silent name servers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// The longest window of Let's Encrypt's limits. A wrong header must not stop renewals for good.
@@ -55,7 +57,7 @@ impl AcmeTransport {
         // An error means that the provider is already set.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let roots = Certificate::from_pem_bundle(settings.ca_pem.as_deref().unwrap_or_default().as_bytes())?;
-        let builder = || Client::builder().timeout(REQUEST_TIMEOUT).https_only(true);
+        let builder = || http_client_builder().timeout(REQUEST_TIMEOUT).https_only(true);
         // The first fails on a server without system certificates.
         let client =
             builder().tls_certs_merge(roots.clone()).build().or_else(|_| builder().tls_certs_only(roots).build())?;

@@ -4,17 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use bellows_client::retry_after_slow_lookup;
 use bellows_proto::types::RegistryEndpoint;
+use bellows_types::error_chain;
 use reqwest::header::{ACCEPT, AUTHORIZATION, RANGE};
 use reqwest::{Client, Method, RequestBuilder};
 
 use crate::auth::Authorization;
 use crate::error::RegistryError;
+use crate::http_client::http_client_builder;
 use crate::name::{DOCKER_HUB, DOCKER_HUB_API};
 use crate::reply::{RegistryReply, retry_after, unreachable};
 use crate::tls;
 
 const USER_AGENT: &str = concat!("bellows/", env!("CARGO_PKG_VERSION"));
+/// A slow name lookup does not count: `send` repeats the request after it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait after status 429 without `Retry-After` doubles between these. Many limits count requests per second.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
@@ -60,7 +64,7 @@ impl RegistryPause {
 impl RegistryConnection {
     /// Uses the proxies of `$HTTPS_PROXY`, `$HTTP_PROXY` and `$NO_PROXY`. Redirects to other hosts lose the authorization.
     pub(crate) fn new(endpoint: RegistryEndpoint, stall_timeout: Duration) -> Result<Self, RegistryError> {
-        let http = Client::builder()
+        let http = http_client_builder()
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(stall_timeout)
             .user_agent(USER_AGENT)
@@ -131,7 +135,11 @@ impl RegistryConnection {
         let credentials = request.headers().get(AUTHORIZATION).and_then(|field| field.to_str().ok()?.split_once(' '));
         let secrets = credentials.map(|(_, secret)| vec![secret.to_owned(), self.endpoint.password.clone()]);
         let asked = request.url().origin();
-        let response = self.http.execute(request).await.map_err(|error| unreachable(host, error))?;
+        let attempt = || self.http.execute(request.try_clone().expect("requests to registries have no body"));
+        let response = retry_after_slow_lookup(attempt)
+            .await
+            .map_err(|error| RegistryError::Unreachable { host: host.to_owned(), cause: error_chain(&error) })?
+            .map_err(|error| unreachable(host, error))?;
         let sender = response.url().origin();
         let is_foreign = sender != asked;
         let host = match is_foreign {

@@ -54,6 +54,7 @@ mod replica_ports;
 mod scaling;
 mod shutdown_notice;
 mod signals;
+mod slow_lookups;
 mod standby;
 mod tenant_lists;
 mod tls;

@@ -17,7 +17,9 @@ use super::support::machine;
 use super::together::{server, shell, until_prints};
 use super::{BusyboxCluster, eventually, with_busybox};
 
-/// The names that exist, and the last byte of their addresses in 192.0.2.0/24.
+/// Has the address 127.0.0.1.
+pub const LOCAL_NAME: &str = "local.corp.test";
+/// The other names that exist, and the last byte of their addresses in 192.0.2.0/24.
 const ZONE: [(&str, u8); 6] = [
     ("mail.corp.test", 1),
     ("db.eu.corp.test", 2),
@@ -60,10 +62,11 @@ fn reply_to(question: &[u8], behaviour: Behaviour) -> (String, Vec<u8>) {
         at += 1 + usize::from(question[at]);
     }
     let name = labels.join(".");
-    let found = ZONE.iter().find(|(known, _)| *known == name);
+    let found = ZONE.iter().find(|(known, _)| *known == name).map(|(_, last)| [192, 0, 2, *last]);
+    let found = found.or((name == LOCAL_NAME).then_some([127, 0, 0, 1]));
     let code = if behaviour == Behaviour::Refuses { 5 } else { found.map_or(3, |_| 0) };
     let record = found.filter(|_| code == 0 && question[at + 2] == 1);
-    let record = record.map(|(_, last)| vec![0xC0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4, 192, 0, 2, *last]);
+    let record = record.map(|address| [&[0xC0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4][..], &address].concat());
     let header = [0x81, 0x80 | code, 0, 1, 0, record.is_some().into(), 0, 0, 0, 0];
     (name, [&question[..2], &header, &question[12..at + 5], &record.unwrap_or_default()].concat())
 }
@@ -80,6 +83,17 @@ fn own_resolver_files(folder: &Path, resolv_conf: &str) -> PathBuf {
             .expect("the file exists");
     }
     folder.join("resolv.conf")
+}
+
+/// Lets this thread and the programs that it starts resolve the names above, after 3 s for each silent server.
+pub fn use_name_servers(folder: &Path, silent: u8) {
+    let mut resolv_conf = "options timeout:3\n".to_owned();
+    for number in 0..=silent {
+        let address = format!("127.0.53.{}", number + 1);
+        name_server(&address, if number < silent { Behaviour::Silent } else { Behaviour::Answers });
+        resolv_conf += &format!("nameserver {address}\n");
+    }
+    own_resolver_files(folder, &resolv_conf);
 }
 
 /// Starts the apps `api`, `open` with egress, and `closed` without.

@@ -7,6 +7,7 @@ use std::process::{Command, Output};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::json;
 
+use super::names::{LOCAL_NAME, use_name_servers};
 use super::support::cli::{Cli, text};
 use super::support::cluster_processes::{ClusterProcesses, free_port};
 use super::support::machine;
@@ -166,16 +167,19 @@ fn pulls_use_the_proxy_of_the_environment() {
     machine(&TOOLS);
     let (registry, direct) = (TestRegistry::private(), TestRegistry::private());
     registry.push("web:1", "one", &[]);
-    // Nothing listens there: only the proxy leads to the registry.
-    let hidden = format!("localhost:{}", free_port());
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    use_name_servers(folder.path(), 0);
+    // Only the proxy leads to the first registry. It would lead a request for the second to a wrong certificate.
+    let hidden = format!("hidden.test:{}", free_port());
+    let excepted = direct.host.replace("127.0.0.1", LOCAL_NAME);
     let proxy = format!("HTTPS_PROXY=http://{}", tunnel_to(registry.host.parse().expect("an address")));
     let mut cluster = ClusterProcesses::with_own_stores(1, &[]);
     for process in cluster.all() {
         process.kill();
-        process.restart_through(&["env", &proxy, "NO_PROXY=127.0.0.1"]);
+        process.restart_through(&["env", &proxy, "NO_PROXY=other.test, *.corp.test"]);
         process.wait_until_ready();
     }
-    for (host, registry) in [(&hidden, &registry), (&direct.host, &direct)] {
+    for (host, registry) in [(&hidden, &registry), (&excepted, &direct)] {
         cluster.cli.json(&["registry", "set", host, "--ca", &registry.authority().to_string_lossy()]);
         let login = cluster.cli.run_with_input(&["registry", "login", host, "-u", USER, "--password-stdin"], PASSWORD);
         assert!(login.status.success(), "{login:?}");

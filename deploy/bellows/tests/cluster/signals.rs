@@ -27,7 +27,7 @@ fn load_programs(cli: &Cli, name: &str, programs: &[&str], texts: &[(&str, &str)
     cli.json(&["image", "load", layout.to_str().expect("temporary paths are text"), "--name", name]);
 }
 
-fn worker(name: &str, source: &str) -> String {
+pub fn worker(name: &str, source: &str) -> String {
     app(
         name,
         "[sleep, \"100000\"]",
@@ -49,7 +49,7 @@ pub fn until_replicas(cli: &Cli, app: &str, count: usize) {
     });
 }
 
-fn until_explained(cli: &Cli, app: &str, text: &str) {
+pub fn until_explained(cli: &Cli, app: &str, text: &str) {
     eventually(|| {
         let explanation = cli.json(&["explain", app]).to_string();
         explanation.contains(text).then_some(()).ok_or_else(|| format!("no \"{text}\" in {explanation}"))

@@ -20,7 +20,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("bellows-member", &[]),
     ("bellows-agent-core", &[]),
     ("bellows-image", &[]),
-    ("bellows-registry", &["bellows-image", "bellows-proto"]),
+    ("bellows-registry", &["bellows-client", "bellows-image", "bellows-proto"]),
     ("bellows-runtime", &["bellows-image"]),
     ("bellows-dashboard", &["bellows-proto", "bellows-appfile", "bellows-core"]),
     (

@@ -8,6 +8,7 @@ use std::process::{Child, Command};
 use super::cli::text;
 use super::cluster_processes::free_port;
 use super::images;
+use crate::names::LOCAL_NAME;
 use crate::{TIMEOUT, eventually};
 
 pub const TOOLS: [&str; 4] = ["docker-registry", "skopeo", "umoci", "busybox"];
@@ -110,6 +111,7 @@ fn certificates() -> Result<[(&'static str, String); 3], rcgen::Error> {
     let (authority, key) =
         (rcgen::CertifiedIssuer::self_signed(authority, rcgen::KeyPair::generate()?)?, rcgen::KeyPair::generate()?);
     let server =
-        rcgen::CertificateParams::new(["127.0.0.1".to_owned(), "localhost".to_owned()])?.signed_by(&key, &authority)?;
+        rcgen::CertificateParams::new(["127.0.0.1", "localhost", "hidden.test", LOCAL_NAME].map(str::to_owned))?
+            .signed_by(&key, &authority)?;
     Ok([("ca.pem", authority.pem()), ("server.pem", server.pem()), ("key.pem", key.serialize_pem())])
 }
