@@ -18,6 +18,11 @@ const OWN_EXECUTABLE: &str = "/proc/self/exe";
 /// Further servers are told to retry. This bounds the memory of downloads, and their share of the threads that answer operators.
 const MAX_DOWNLOADS: usize = 8;
 const ELF_HEADER_BYTES: usize = 64;
+const CHUNK_BYTES: u64 = 128 << 10;
+/// The end of what `--version` prints in the client-only build. Every such build has this text among its data.
+///
+/// It is reversed, or the full executable would have it too. Full executables need no marker, so those of 0.4 stay usable.
+const REVERSED_CLIENT_MARKER: &[u8] = b")ylno tneilc( ";
 
 #[derive(Clone, Copy)]
 pub(crate) struct ServerArchitecture {
@@ -96,7 +101,7 @@ fn offer(folder: &Path, architecture: ServerArchitecture, known: &[ExecutableOff
             io::ErrorKind::NotFound => {
                 format!("the leader has no executable for {name}; copy Bellows for {name} to {path} on each controller")
             }
-            _ => format!("the leader cannot use {path}: {error}; replace it with Bellows for {name}"),
+            _ => format!("the leader cannot use {path}: {error}; replace it with the full executable for {name}"),
         }
     });
     ExecutableOffer { architecture, executable }
@@ -119,9 +124,32 @@ fn open(
         file.read_exact(&mut header)?;
     }
     check_header(&header, metadata.len(), architecture).map_err(io::Error::other)?;
-    let mut hasher = Sha256::new_with_prefix(header);
-    io::copy(&mut file, &mut hasher)?;
-    Ok(Arc::new(NodeExecutable { file, sha256: hex::encode(hasher.finalize()), metadata }))
+    let sha256 = hash_unless_client(header.as_slice().chain(&file))?;
+    Ok(Arc::new(NodeExecutable { file, sha256, metadata }))
+}
+
+fn client_marker() -> Vec<u8> {
+    // Without `black_box`, the optimiser may store the result in the executable.
+    std::hint::black_box(REVERSED_CLIENT_MARKER).iter().rev().copied().collect()
+}
+
+/// Returns the SHA-256 of an executable. Fails for the client-only build.
+fn hash_unless_client(mut content: impl Read) -> io::Result<String> {
+    let marker = client_marker();
+    let mut hasher = Sha256::new();
+    let mut window = Vec::new();
+    loop {
+        let kept = window.len();
+        if content.by_ref().take(CHUNK_BYTES).read_to_end(&mut window)? == 0 {
+            return Ok(hex::encode(hasher.finalize()));
+        }
+        hasher.update(&window[kept..]);
+        if memchr::memmem::find(&window, &marker).is_some() {
+            return Err(io::Error::other("it is the client-only build, which has no agent"));
+        }
+        // The marker may begin in this chunk and end in the next.
+        window.drain(..window.len().saturating_sub(marker.len()));
+    }
 }
 
 /// Detects an archive, the executable of another architecture, and a copy that has not finished.
@@ -144,4 +172,22 @@ fn check_header(
         return Err("it is incomplete");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_client_marker_is_found_at_the_border_of_chunks() {
+        let chunk = CHUNK_BYTES as usize;
+        for at in (chunk - 20..chunk + 2).chain([0, 2 * chunk]) {
+            let content = [vec![0; at], client_marker()].concat();
+            let error = hash_unless_client(content.as_slice()).expect_err("it has the marker");
+            assert!(error.to_string().contains("client-only build"), "{at}: {error}");
+
+            let without = &content[..content.len() - 1];
+            assert_eq!(hash_unless_client(without).ok(), Some(hex::encode(Sha256::digest(without))), "{at}");
+        }
+    }
 }

@@ -43,6 +43,7 @@ const GROUPS: &[help::CommandGroup] = &[
     ("Use with other tools", &["completions", "man", "oci"]),
 ];
 
+/// Controllers recognise a client-only file by the text in parentheses, so the full executable must not contain it.
 const VERSION: &str = if cfg!(feature = "server") {
     env!("CARGO_PKG_VERSION")
 } else {

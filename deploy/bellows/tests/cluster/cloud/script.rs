@@ -62,6 +62,10 @@ fn a_script_runs_only_the_executable_that_it_names() {
     server.cannot_join(&install(&executable), "it is built for another architecture");
     executable[18] = elf_machine;
     server.cannot_join(&install(&executable[..100]), "it is incomplete");
+    server.cannot_join(
+        &install(&[&executable[..], b"0.4.0 (client only)"].concat()),
+        &format!("it is the client-only build, which has no agent; replace it with the full executable for {name}"),
+    );
 
     // This file is no real program, so the script stops at the step after its check.
     let script = install(&executable);
@@ -85,6 +89,35 @@ fn a_script_runs_only_the_executable_that_it_names() {
         "/usr/bin/curl \"$@\" && for file in /var/lib/bellows/download.*/bellows; do echo >>$file; done",
     );
     server.cannot_join(&newer, "does not have the SHA-256");
+}
+
+/// Installs a program as the executable for the other architecture, and returns the script's line for that architecture.
+fn line_for_installed(program: &Path) -> String {
+    let (name, machine, elf_machine) = OTHER;
+    let controller = CloudController::start(7400, "", &[]);
+    let folder = controller.folder.path().join("state/executables");
+    let mut executable = fs::read(program).expect("it was built");
+    executable[18] = elf_machine;
+    fs::create_dir(&folder)
+        .and_then(|()| fs::write(folder.join(format!("bellows-{name}")), executable))
+        .expect("writable");
+    let script = new_script(&controller);
+    script.lines().find(|line| line.starts_with(&format!("{machine}) "))).expect("the script has it").to_owned()
+}
+
+#[test]
+fn the_full_executable_is_offered_although_it_knows_the_marker_of_clients() {
+    machine(&PROGRAMS);
+    let line = line_for_installed(Path::new(BELLOWS));
+    assert!(line.contains(") sha256="), "{line}");
+}
+
+#[test(slow)]
+fn a_real_client_only_build_is_not_offered() {
+    let client = crate::client::executable();
+    machine(&PROGRAMS);
+    let line = line_for_installed(&client);
+    assert!(line.contains("it is the client-only build"), "{line}");
 }
 
 #[test]
