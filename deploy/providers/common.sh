@@ -65,8 +65,14 @@ refuse_options() {
     done
 }
 
+# Takes a program, and what to install for it.
 require_program() {
-    command -v "$1" >/dev/null || fail "\`$1\` is not installed; install the package $2 on each controller"
+    local path
+    # Only some systems have the folder of snaps in the PATH of services.
+    path=$(PATH=$PATH:/snap/bin command -v "$1") || fail "\`$1\` is not in the controller's PATH; on each controller, install $2"
+    # Each command of a snap is a link to the program `snap`.
+    [[ $(readlink -f "$path") != */snap ]] ||
+        fail "\`$1\` is a snap, which needs capabilities that the controller's unit removes; on each controller, remove the snap and install $2"
 }
 
 # The leader chooses the pool for an app by the pool's architecture.

@@ -82,7 +82,7 @@ fn prepare(cli: &Cli, folder: &Path) {
         cli.apply(&sleeper(name, 0), &[]);
     }
     let made = rcgen::generate_simple_self_signed(["shop.example.org".to_owned()]).expect("a valid name");
-    for name in ["shop-tls", "redis-tls", "api-key", "db-password"] {
+    for name in ["shop-tls", "redis-tls", "api-key", "db-password", "aws-key-id", "aws-secret-key"] {
         let output =
             cli.run_with_input(&["secret", "set", name], &(made.cert.pem() + &made.signing_key.serialize_pem()));
         assert!(output.status.success(), "{output:?}");

@@ -5,6 +5,7 @@
 mod ec2;
 mod hetzner;
 mod host;
+mod programs;
 mod script;
 
 use std::ffi::OsString;
