@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bellows_agent_core::Record;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(folder).expect("the data is there").map(|entry| entry.expect("readable").path())
@@ -20,18 +20,28 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
-/// Returns the `record` of each line in the release's journals, as stored. Each line is `CHECKSUM NUMBER JSON`.
-fn stored_records(release: &Path) -> Vec<Value> {
+/// Returns the JSON of each line in the release's journals. Each line is `CHECKSUM NUMBER JSON`.
+fn stored_lines(release: &Path) -> Vec<Value> {
     let is_journal =
         |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("journal"));
     let journals = entries(&release.join("data")).filter(is_journal);
     let text: String = journals.map(|path| fs::read_to_string(path).expect("a journal is text")).collect();
-    let record = |line: &str| {
+    let parse = |line: &str| {
         let json = line.splitn(3, ' ').nth(2).expect("a line has three parts");
-        let mut entry: Value = serde_json::from_str(json).expect("a line ends with JSON");
-        entry["record"].take()
+        serde_json::from_str(json).expect("a line ends with JSON")
     };
-    text.lines().map(record).collect()
+    text.lines().map(parse).collect()
+}
+
+/// Returns the records as stored. Version 0.4 stores two kinds beside `record`, where earlier releases ignore them.
+fn stored_records(release: &Path) -> Vec<Value> {
+    let mut records = Vec::new();
+    for line in stored_lines(release) {
+        records.push(line["record"].clone());
+        records.extend(line.get("bookings").map(|list| json!({ "Bookings": list })));
+        records.extend(line.get("tenant_limits").map(|table| json!({ "TenantLimits": table })));
+    }
+    records
 }
 
 #[test]
@@ -49,7 +59,13 @@ fn the_data_has_every_kind_of_record() {
         let kinds: BTreeSet<&String> = records.iter().filter_map(|record| record.as_object()?.keys().next()).collect();
         let all = ["Attempt", "Boot", "Ended", "Fence", "Forgotten", "Ordered", "Parked", "Spec", "Stop"];
         let is_before_standby = ["1fe3d60", "5684883"].iter().any(|commit| release.ends_with(commit));
-        let all = all.into_iter().chain((!is_before_standby).then_some("Standby"));
-        assert_eq!(Vec::from_iter(kinds), Vec::from_iter(BTreeSet::from_iter(all)), "{}", release.display());
+        let mut all = BTreeSet::from(all);
+        if !is_before_standby {
+            all.insert("Standby");
+        }
+        if !is_before_standby && !release.ends_with("4d64f23") {
+            all.extend(["Bookings", "TenantLimits"]);
+        }
+        assert_eq!(Vec::from_iter(kinds), Vec::from_iter(all), "{}", release.display());
     }
 }

@@ -65,6 +65,11 @@ fn snapshot(state: &Path) -> (Vec<u8>, stored::Snapshot, Model) {
     (bytes, released, model)
 }
 
+/// The data of such a release also has a Compose project.
+fn is_of_level_11(snapshot: &stored::Snapshot) -> bool {
+    snapshot.group.as_ref().is_some_and(|group| group.feature_level >= 11)
+}
+
 /// The variant's name: a command's kind.
 fn kind(command: &stored::Command) -> String {
     let change = format!("{:?}", command.change.as_ref().expect("a command has a change"));
@@ -123,16 +128,52 @@ fn every_log_entry_is_read_and_written_back_unchanged() {
     });
 }
 
+/// The tests above prove that these fields and changes are kept only if the data has them.
+#[test]
+fn the_data_of_version_0_4_has_what_level_11_added() {
+    let folder = unpack(&Path::new(RELEASES).join("f716d68/data/controllers.tar.zst"));
+    let state = folder.path().join("m1");
+    let (_, released, _) = snapshot(&state);
+    let stored = format!("{released:?}");
+    for part in [
+        "Canary(",
+        "counts_use: true",
+        "disk_bytes: Some",
+        "exited: true",
+        "last_backup: Some",
+        "like_docker: Some",
+        "memory_peak: Some",
+        "revocations: Some",
+        "shutdown: Some",
+        "sticky: Some",
+        "stopped: true",
+        "\"arm64\"",
+    ] {
+        assert!(stored.contains(part), "the snapshot has no {part}");
+    }
+    assert!(!released.successors.is_empty());
+
+    // A command can have several changes.
+    let entries = recover(&state).entries;
+    let commands = entries.iter().map(|entry| stored::Command::decode(&*entry.data).expect("a command"));
+    let log = format!("{:?}", Vec::from_iter(commands));
+    for kind in ["RecordBackup", "SetRollout", "SetShutdown", "SetSuccessors"] {
+        assert!(log.contains(kind), "the log has no {kind}");
+    }
+}
+
 /// The cluster key was rotated after the snapshot, so these values need one of the older keys.
 #[test]
 fn the_secrets_and_passwords_of_a_snapshot_open() {
     for_each_member(|state| {
         let key = ClusterKey::open(&state.join(CLUSTER_KEY)).expect("a released key file can be read");
-        let (_, _, model) = snapshot(state);
+        let (_, released, model) = snapshot(state);
         let sealed = model.sealed_secrets();
         let opened = sealed.iter().map(|(purpose, sealed)| key.unseal(purpose, sealed).expect("it opens"));
         let values: Vec<String> = opened.map(|value| String::from_utf8(value).expect("it is text")).collect();
-        assert_eq!(values, ["registry password", "the key", "password 0", "password 1"]);
+        let mut expected = vec!["registry password", "the key", "password 0", "password 1"];
+        expected.extend(is_of_level_11(&released).then_some("shop password"));
+        assert_eq!(values, expected);
     });
 }
 

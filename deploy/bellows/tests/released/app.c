@@ -3,6 +3,7 @@
 //   app exit CODE        exits at once
 //   app crash            ends with SIGSEGV
 //   app eat              allocates memory until the kernel kills it
+//   app hold MIB         allocates this much memory, and waits
 //   app serve PORT       answers HTTP requests; "GET /exit" makes it exit with code 9
 //   app write FILE TEXT  stores the text and syncs the file
 //   app print FILE       prints the first KiB of a file
@@ -56,9 +57,9 @@ static int print_lines(char **lines) {
     return 0;
 }
 
-static void eat(void) {
+static void allocate(long mebibytes) {
     const long size = 1 << 20;
-    for (;;) {
+    while (mebibytes--) {
         volatile char *block = (volatile char *)call(MMAP, 0, size, 3, 0x22, -1, 0);
         for (long at = 0; at < size; at += 4096) block[at] = 1;
     }
@@ -90,7 +91,8 @@ __attribute__((used)) static void start(long *stack) {
     if (what == 'v') call(EXIT, print_lines(words + count + 1), 0, 0, 0, 0, 0);
     call(WRITE, 1, (long)"started\n", 8, 0, 0, 0);
     if (what == 'e' && words[1][1] == 'x') call(EXIT, value, 0, 0, 0, 0, 0);
-    if (what == 'e') eat();
+    if (what == 'e') allocate(INT32_MAX);
+    if (what == 'h') allocate(value);
     if (what == 'c') *(volatile int *)8 = 1;
     if (what == 's') serve(value);
     for (;;) call(PAUSE, 0, 0, 0, 0, 0, 0);

@@ -20,7 +20,7 @@ end() { # PID SIGNAL
 }
 
 # An OCI layout with one layer that holds one program.
-image() { # FOLDER LABEL
+image() { # FOLDER LABEL [ARCHITECTURE [FURTHER-CONFIG-FIELDS]]
   local blobs=$1/blobs/sha256 root=$work/root layer config manifest diff
   mkdir -p "$blobs" "$root"
   cc -Os -static -nostdlib -ffreestanding -fno-stack-protector -fno-asynchronous-unwind-tables -fno-pic -no-pie \
@@ -35,7 +35,7 @@ image() { # FOLDER LABEL
     echo "\"digest\":\"sha256:$digest\",\"size\":$(stat -c %s "$1")"
   }
   layer=$(blob "$work/layer.tar.gz")
-  echo "{\"architecture\":\"amd64\",\"os\":\"linux\",\"config\":{\"Entrypoint\":[\"/app\"],\"Env\":[\"FROM=image\"],\"WorkingDir\":\"/\",\"Labels\":{\"made\":\"$2\"}},\"rootfs\":{\"type\":\"layers\",\"diff_ids\":[\"sha256:$diff\"]}}" >"$work/config"
+  echo "{\"architecture\":\"${3:-amd64}\",\"os\":\"linux\",\"config\":{\"Entrypoint\":[\"/app\"],\"Env\":[\"FROM=image\"],\"WorkingDir\":\"/\",\"Labels\":{\"made\":\"$2\"}${4:+,$4}},\"rootfs\":{\"type\":\"layers\",\"diff_ids\":[\"sha256:$diff\"]}}" >"$work/config"
   config=$(blob "$work/config")
   echo "{\"schemaVersion\":2,\"config\":{\"mediaType\":\"application/vnd.oci.image.config.v1+json\",$config},\"layers\":[{\"mediaType\":\"application/vnd.oci.image.layer.v1.tar+gzip\",$layer}]}" >"$work/manifest"
   manifest=$(blob "$work/manifest")

@@ -47,10 +47,14 @@ impl ReleasedCluster {
 
     /// Restores the backup and starts its one controller.
     pub fn from_backup(release: Release) -> Self {
+        Self::restore(release, &[utf8(&release.path("data/cluster.backup"))])
+    }
+
+    /// Runs `bellows restore` with these arguments, and starts the one controller.
+    pub fn restore(release: Release, arguments: &[&str]) -> Self {
         let mut cluster = Self::new(release);
-        let backup = release.path("data/cluster.backup");
         let state = cluster.folder.path().join("m1");
-        let arguments = ["restore", utf8(&backup), "--passphrase-stdin", "--state", utf8(&state)];
+        let arguments = [&["restore", "--passphrase-stdin", "--state", utf8(&state)], arguments].concat();
         let output = cluster.cli.run_with_input(&arguments, "released passphrase");
         assert!(output.status.success(), "{}", text(&output.stderr));
         cluster.start_controllers(1);
@@ -82,14 +86,27 @@ impl ReleasedCluster {
     /// Starts the agent without a token. Its state has another boot id, so it starts as after a reboot.
     pub fn start_agent(&mut self) {
         self.release.unpack("agent", &self.folder.path().join("east"));
-        let command = format!(
+        self.agent = Some(self.start("east", &self.agent_command()));
+    }
+
+    /// Starts an agent with an empty state folder, and with the name and the labels of the release's node.
+    pub fn join_new_agent(&mut self) {
+        let token = field(&self.cli.json(&["token"]), "token");
+        self.agent = Some(self.start("east", &format!("{} --token {token}", self.agent_command())));
+        eventually(|| {
+            let nodes = self.cli.rows(&["nodes"]);
+            if nodes.iter().any(|node| node["ready"] == true) { Ok(()) } else { Err(format!("{nodes:?}")) }
+        });
+    }
+
+    fn agent_command(&self) -> String {
+        format!(
             "agent --name east --controller 127.61.0.1:7400 --label zone=z1 --label disk=ssd --cpu 8 --memory 4Gi \
              --ingress {NODE} --links {NODE}:7443 --metrics {AGENT_METRICS} --subnet 10.61.16.0/25 \
              --cgroup bellows-{}-east --uid-base {}",
             tag(self.folder.path()),
             FIRST_UID + machine_wide_number() * UIDS_PER_TEST,
-        );
-        self.agent = Some(self.start("east", &command));
+        )
     }
 
     fn start(&self, name: &str, command: &str) -> ClusterProcess {

@@ -1,6 +1,9 @@
 //! What earlier releases offered and stored still works. `tests/released` has the data and the scripts that made it.
 
+mod accounts;
+mod backup_folder;
 mod cluster;
+mod compose;
 mod first_state;
 mod full_upgrade;
 mod json;
@@ -15,14 +18,15 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-/// Declares a module with the tests of one release.
+/// Declares a module with the tests of one release. `and` adds to the tests of stored data, and `with` replaces them.
 macro_rules! release {
-    ($module:ident, $release:expr) => {
+    ($module:ident, $release:expr $(, and [$($part:ident::$test:ident),*])?) => {
         release!($module, $release, with [
             stored::three_controllers_form_a_quorum_and_give_the_same_answers,
             stored::replicas_get_their_secrets_and_volumes_and_a_volume_backup_restores,
             stored::a_backup_restores_the_cluster,
             served::json_fields_metrics_and_routes_are_still_there
+            $($(, $part::$test)*)?
         ]);
     };
     ($module:ident, $release:expr, with [$($part:ident::$test:ident),*]) => {
@@ -50,7 +54,13 @@ macro_rules! release {
 // The first release had one controller and no secrets, volumes or backups. `first_state` tests its state.
 release!(commit_1fe3d60, Release::FIRST, with []);
 release!(commit_5684883, Release { commit: "5684883", version: "0.2.0" });
-release!(commit_4d64f23, Release::PREVIOUS);
+release!(commit_4d64f23, Release { commit: "4d64f23", version: "0.3.0" });
+release!(commit_f716d68, Release::PREVIOUS, and [
+    accounts::credentials_keep_their_permissions,
+    accounts::the_node_repeats_a_revocation_after_a_restore,
+    backup_folder::everything_is_restored_onto_a_new_server,
+    compose::the_project_runs_and_applying_it_again_changes_nothing
+]);
 
 /// `deploy/test --slow` builds the executable if it is missing, so this upgrade is tested in every clone.
 #[test(slow)]
@@ -68,7 +78,7 @@ pub struct Release {
 
 impl Release {
     pub const FIRST: Self = Self { commit: "1fe3d60", version: "0.1.0" };
-    const PREVIOUS: Self = Self { commit: "4d64f23", version: "0.3.0" };
+    const PREVIOUS: Self = Self { commit: "f716d68", version: "0.4.0" };
 
     fn path(self, path: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(self.commit).join(path)
@@ -94,11 +104,12 @@ impl Release {
     }
 
     /// Returns the commands whose output is in `folder`, with that output. `image-ls.json` is that of `image ls`.
+    /// An underscore stands for a hyphen of the command.
     fn outputs(self, folder: &str) -> Vec<(String, Value)> {
         let files = fs::read_dir(self.path(folder)).expect("the data is there");
         let names = files.map(|file| file.expect("readable").file_name().to_string_lossy().into_owned());
-        let output =
-            |name: String| (name.trim_end_matches(".json").replace('-', " "), self.json(&format!("{folder}/{name}")));
+        let command = |name: &str| name.trim_end_matches(".json").replace('-', " ").replace('_', "-");
+        let output = |name: String| (command(&name), self.json(&format!("{folder}/{name}")));
         BTreeSet::from_iter(names).into_iter().map(output).collect()
     }
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::super::support::http;
 use super::cluster::{AGENT_METRICS, INGRESS, ReleasedCluster};
 use super::json::changed_fields;
-use super::{Release, words};
+use super::{Release, accounts, words};
 use crate::{TIMEOUT, eventually};
 
 /// The values of these labels depend on the cluster, so the data has only their names.
@@ -18,6 +18,9 @@ const OPEN_LABELS: [&str; 4] = ["app", "tenant", "node", "kind"];
 /// Also checks the first release, whose own state has no node that could run replicas.
 pub fn json_fields_metrics_and_routes_are_still_there(release: Release) {
     let mut cluster = ReleasedCluster::from_state(release);
+    if release.path("data/credentials").exists() {
+        accounts::remove_all(&cluster);
+    }
     cluster.start_agent();
     cluster.cli.json(&["wait", "store", "many", "--timeout", "60s"]);
     let dashboard = cluster.dashboard_of_leader();

@@ -44,7 +44,7 @@ pub fn three_controllers_form_a_quorum_and_give_the_same_answers(release: Releas
 pub fn replicas_get_their_secrets_and_volumes_and_a_volume_backup_restores(release: Release) {
     let mut cluster = ReleasedCluster::from_state(release);
     cluster.start_agent();
-    check_mounts(&cluster);
+    check_mounts(&cluster, "on the node");
     check_app_log(&cluster);
 
     cluster.cli.json(&["volume", "restore", "data", utf8(&release.path("data/volume.ext4.zst"))]);
@@ -60,7 +60,7 @@ pub fn a_backup_restores_the_cluster(release: Release) {
 
     // The node's certificate is accepted only if the backup had the cluster's authority.
     cluster.start_agent();
-    check_mounts(&cluster);
+    check_mounts(&cluster, "on the node");
     cluster.end();
 }
 
@@ -99,7 +99,7 @@ fn check_app_log(cluster: &ReleasedCluster) {
 }
 
 /// The digest of a spec decides whether replicas are replaced: one that changes with an upgrade would restart every app.
-fn check_that_applying_changes_nothing(cluster: &ReleasedCluster) {
+pub fn check_that_applying_changes_nothing(cluster: &ReleasedCluster) {
     let printed =
         cluster.release.outputs("data/answers").into_iter().filter(|(command, _)| command.starts_with("get "));
     let files = printed.map(|(_, output)| field(&output, "file")).chain([cluster.release.text("apps.yaml")]);
@@ -110,19 +110,25 @@ fn check_that_applying_changes_nothing(cluster: &ReleasedCluster) {
     }
 }
 
-fn check_mounts(cluster: &ReleasedCluster) {
-    until_store_prints(cluster, "print /data/row", "on the node");
+/// `row` is the text in the volume of the app `store`.
+pub fn check_mounts(cluster: &ReleasedCluster, row: &str) {
+    until_store_prints(cluster, "print /data/row", row);
     until_store_prints(cluster, "print /run/secrets/key", "the key");
     until_store_prints(cluster, "variables", "PASSWORD=password 2");
     until_store_prints(cluster, "print /etc/store.conf", "size = 3");
 }
 
-/// Runs the program of `app.c` in a replica of the app `store`, until it prints this line.
 fn until_store_prints(cluster: &ReleasedCluster, arguments: &str, expected: &str) {
+    until_prints(cluster, "default", "store", arguments, expected);
+}
+
+/// Runs the program of `app.c` in a replica of the app, until it prints this line.
+pub fn until_prints(cluster: &ReleasedCluster, tenant: &str, app: &str, arguments: &str, expected: &str) {
     eventually(|| {
-        let replicas = cluster.cli.replicas("store");
+        let replicas = cluster.cli.rows(&["replicas", app, "--tenant", tenant]);
         let replica = replicas.iter().find(|row| row["ready"] == true).ok_or(format!("{replicas:?}"))?;
-        let output = cluster.cli.run(&words(&format!("exec {} -- /app {arguments}", field(replica, "id"))));
+        let command = format!("exec {} --tenant {tenant} -- /app {arguments}", field(replica, "id"));
+        let output = cluster.cli.run(&words(&command));
         let is_printed = text(&output.stdout).lines().any(|line| line == expected);
         if is_printed { Ok(()) } else { Err(format!("`{arguments}` did not print {expected}: {output:?}")) }
     });
