@@ -1,4 +1,4 @@
-//! Numbers of system calls by name, from the tables of Linux 6.18.
+//! Numbers of system calls by name, from the tables of Linux 6.15.
 
 #[cfg(target_arch = "x86_64")]
 const TABLE: &str = include_str!("syscalls.x86_64.txt");

@@ -67,8 +67,8 @@ const NAMESPACE_FLAGS: u32 = 0x7e02_0080;
 const AF_ALG: u32 = 38;
 /// Sockets to the hypervisor.
 const AF_VSOCK: u32 = 40;
-/// Above the last number of Linux 6.18.
-const UNKNOWN_FROM: u32 = 480;
+/// Above the last number in [`SyscallTable`].
+const UNKNOWN_FROM: u32 = 468;
 const X32_FROM: u32 = 0x4000_0000;
 
 /// Returns the default filter without the `denied` and with the `added` system calls.

@@ -42,7 +42,7 @@ fn expected(nr: u32, first: u32) -> u32 {
         libc::SYS_socket => yes(first != 38 && first != 40),
         libc::SYS_personality => yes([0, 8, 0x20000, 0x20008, 0xffff_ffff].contains(&first)),
         _ if allowed().any(|(_, known)| known == nr) => yes(true),
-        480..0x4000_0000 => refuse(libc::ENOSYS),
+        468..0x4000_0000 => refuse(libc::ENOSYS),
         _ => refuse(libc::EPERM),
     }
 }
