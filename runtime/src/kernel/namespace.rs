@@ -8,6 +8,9 @@ use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space,
 
 use super::sys::{CloneArgs, clone3_on_stack, raw, with_signals_blocked};
 
+/// The first host id of a user namespace that only a probe uses. No process runs with it.
+pub const PROBE_FIRST_ID: u32 = 0x3000_0000;
+
 pub fn current_network() -> io::Result<OwnedFd> {
     Ok(File::open("/proc/thread-self/ns/net")?.into())
 }
@@ -36,8 +39,13 @@ pub fn clone_root_of(mounts: BorrowedFd<'_>) -> io::Result<OwnedFd> {
         move_into_link_name_space(home.as_fd(), Some(LinkNameSpaceType::Mount))?;
         root
     };
+    on_own_thread("clone-root", clone)
+}
+
+/// Runs `work` on a temporary thread, whose namespaces and credentials it may change for good.
+pub fn on_own_thread<T: Send>(name: &str, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name("clone-root".to_owned()).spawn_scoped(scope, clone)?;
+        let thread = std::thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, work)?;
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }

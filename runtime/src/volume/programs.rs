@@ -8,6 +8,8 @@ use std::process::Command;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
+use crate::kernel::namespace::on_own_thread;
+
 /// The end of a program's output names the cause.
 const MAX_MESSAGE_LINES: usize = 4;
 
@@ -43,7 +45,12 @@ pub(super) fn run(name: &str, arguments: &[&str], path: &Path, locked: &File) ->
     let config_path = format!("/proc/{}/fd/{}", std::fs::read_link("/proc/self")?.display(), config.as_raw_fd());
     let mut command = Command::new(find(name)?);
     command.args(arguments).arg(path).env("LC_ALL", "C").env("E2FSCK_CONFIG", config_path);
-    let output = command.stdin(locked.try_clone()?).output();
+    command.stdin(locked.try_clone()?);
+    let output = on_own_thread("e2fsprogs", || {
+        // Keeps SELinux from moving the program into the domain for disk tools, which may not open the files of volumes.
+        rustix::thread::set_no_new_privs(true)?;
+        command.output()
+    });
     let output = output.map_err(|error| io::Error::other(format!("cannot run {name}: {error}")))?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let text = text.replace(&format!("{}: ", path.display()), "");
