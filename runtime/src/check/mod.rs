@@ -41,7 +41,8 @@ pub fn run(config: &CheckConfig) -> Vec<Feature> {
     if features.iter().all(|feature| feature.found.is_ok() || !feature.required) {
         // The runtime needs namespaces of its own, which end with this thread.
         let tried = std::thread::scope(|scope| scope.spawn(|| try_containers(config)).join());
-        features.extend(tried.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        let tried = tried.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        features.extend(tried.into_iter().map(probe::with_selinux_named));
     }
 
     if let Err(error) = earlier_mask.and_then(|mask| mask.thread_set_mask()) {

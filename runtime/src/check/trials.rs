@@ -23,6 +23,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const PORT: u16 = 80;
 const VOLUME_BYTES: u64 = 16 << 20;
 
+/// The remedy for a trial that needs only what the probes have found. It must not guess a cause, such as the kernel's version.
+const UNEXPLAINED: &str = "no probed feature is missing; unless the message names a cause on this server, report it as a bug, with the output of `uname -a`";
+
 /// Describes a feature that only a container can prove. The fields are those of [`Feature`].
 pub(super) struct ContainerTrial {
     feature: &'static str,
@@ -33,10 +36,10 @@ pub(super) struct ContainerTrial {
 }
 
 pub(super) const START: ContainerTrial = ContainerTrial {
-    feature: "starting a container (overlay on id-mapped layers)",
+    feature: "starting a container",
     needed_for: "every replica",
     without: "no container starts",
-    fix: "it needs Linux 5.19 or newer, and writable folders on ext4, xfs or btrfs without noexec (--state, --store)",
+    fix: UNEXPLAINED,
     required: true,
 };
 const PORTS: ContainerTrial = ContainerTrial {
@@ -50,20 +53,20 @@ const CALLS: ContainerTrial = ContainerTrial {
     feature: "redirecting connections (BPF sk_lookup)",
     needed_for: "calls between apps, and their DNS",
     without: "replicas cannot reach other apps",
-    fix: "Linux 5.9 or newer, built with CONFIG_BPF_SYSCALL; in a container, run it privileged",
+    fix: "a kernel built with CONFIG_BPF_SYSCALL; in a container, run it privileged",
     required: true,
 };
 const EXEC: ContainerTrial = ContainerTrial {
     feature: "executing a program in a container",
     needed_for: "`exec`, `cp` and health checks with `exec`",
     without: "these fail",
-    fix: "Linux 5.8 or newer",
+    fix: UNEXPLAINED,
     required: false,
 };
 const EGRESS: ContainerTrial = ContainerTrial {
     feature: "connection tracking and NAT",
     needed_for: "apps with `egress`",
-    without: "their replicas do not start, or keep the connections of earlier ones",
+    without: "their replicas do not start",
     fix: "modprobe -a nft_ct nft_chain_nat nft_masq nf_conntrack_netlink",
     required: false,
 };
@@ -78,7 +81,7 @@ const STANDBY: ContainerTrial = ContainerTrial {
     feature: "reclaiming and prefetching memory",
     needed_for: "standby, and `bellows freeze`",
     without: "standby replicas save no memory, or wake slowly",
-    fix: "Linux 5.19 or newer (5.10 with cgroup v1), built with CONFIG_PROC_PAGE_MONITOR",
+    fix: "a kernel with memory.reclaim or cgroup v1, process_madvise and CONFIG_PROC_PAGE_MONITOR",
     required: false,
 };
 const SWAP: ContainerTrial = ContainerTrial {
@@ -211,9 +214,7 @@ fn execute(node: &IsolatedRuntime, id: &ContainerId) -> CheckResult {
 /// Loads the rules for both kinds of egress. No packet is sent.
 fn start_with_egress(node: &IsolatedRuntime) -> CheckResult {
     let egress_to = vec![EgressTarget { first: Ipv4Addr::new(192, 0, 2, 0), prefix: 24, ports: vec![PORT] }];
-    run_to_end(&node.runtime, &ContainerSpec { egress: true, egress_to, ..node.spec("egress", &["exit", "0"])? })?;
-    // The runtime only logs it when this fails.
-    Ok(net::try_ending_connections()?)
+    run_to_end(&node.runtime, &ContainerSpec { egress: true, egress_to, ..node.spec("egress", &["exit", "0"])? })
 }
 
 fn start_with_volume(node: &IsolatedRuntime) -> CheckResult {

@@ -343,10 +343,8 @@ pub fn kill_leftovers(group: &ContainerCgroup) -> Result<(), Error> {
     if let Err(error) = group.thaw_if_frozen() {
         tracing::warn!(error = &error as &dyn std::error::Error, "cannot thaw a process that is being killed");
     }
-    if let Err(error) = group.kill() {
-        let error = &error as &dyn std::error::Error;
-        tracing::warn!(error, "cannot kill a cgroup at once: killing its processes one by one");
-    }
+    // Not by `cgroup.kill`: afterwards many kernels (6.1.129 to 6.1.190, 6.12.16 to 6.12.114, and others) kill every process that is cloned
+    // into the cgroup, which the slot's next container would be.
     kill_listed(|| Ok(group.pids()?), EXIT_TIMEOUT)
 }
 

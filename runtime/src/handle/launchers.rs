@@ -13,7 +13,7 @@ use super::cpu_pin::CpuPin;
 use super::process_identity;
 use crate::kernel::cgroup::{CgroupError, NodeCgroup};
 use crate::launch::wire::{self, Encode, LauncherReply, StepFailure};
-use crate::launch::{CPU_VARIABLE, LAUNCHER_VARIABLE, LaunchPhase, SOCKET_FD};
+use crate::launch::{CPU_VARIABLE, DETACHED_LAYERS_VARIABLE, LAUNCHER_VARIABLE, LaunchPhase, LayerMode, SOCKET_FD};
 
 #[derive(Debug, thiserror::Error)]
 pub enum LauncherError {
@@ -64,17 +64,23 @@ struct Launcher {
 #[derive(Debug)]
 pub struct Launchers {
     command: LauncherCommand,
+    layer_mode: LayerMode,
     idle: Mutex<Vec<Launcher>>,
     available: Condvar,
 }
 
 impl Launchers {
     /// Starts `count` launchers, distributed over the usable CPUs.
-    pub fn start(command: LauncherCommand, count: usize, cgroups: &NodeCgroup) -> Result<Self, LauncherError> {
-        let all = Self { command, idle: Mutex::new(Vec::new()), available: Condvar::new() };
+    pub fn start(
+        command: LauncherCommand,
+        layer_mode: LayerMode,
+        count: usize,
+        cgroups: &NodeCgroup,
+    ) -> Result<Self, LauncherError> {
+        let all = Self { command, layer_mode, idle: Mutex::new(Vec::new()), available: Condvar::new() };
         let cpus = allowed_cpus();
         for cpu in cpus.iter().cycle().take(count.max(1)) {
-            let launcher = Launcher::start(&all.command, *cpu, cgroups)?;
+            let launcher = Launcher::start(&all.command, layer_mode, *cpu, cgroups)?;
             all.give_back(launcher);
         }
         Ok(all)
@@ -128,7 +134,7 @@ impl Launchers {
 
     /// Starts a new launcher. If that fails the old one is put back, so that the next request tries again instead of waiting forever.
     fn replacement(&self, old: Launcher, cgroups: &NodeCgroup) -> Result<Launcher, LauncherError> {
-        match Launcher::start(&self.command, old.cpu, cgroups) {
+        match Launcher::start(&self.command, self.layer_mode, old.cpu, cgroups) {
             Ok(fresh) => {
                 let pid = old.process.id();
                 tracing::warn!(pid, "replaced a launcher that had ended unexpectedly");
@@ -145,13 +151,22 @@ impl Launchers {
 }
 
 impl Launcher {
-    fn start(command: &LauncherCommand, cpu: usize, cgroups: &NodeCgroup) -> Result<Self, LauncherError> {
+    fn start(
+        command: &LauncherCommand,
+        layer_mode: LayerMode,
+        cpu: usize,
+        cgroups: &NodeCgroup,
+    ) -> Result<Self, LauncherError> {
         let program = command.program.display().to_string();
         let (ours, theirs) = pair().map_err(LauncherError::Socket)?;
         let inherited = theirs.as_raw_fd();
         let mut child = Command::new(&command.program);
         child.args(&command.args).stdin(Stdio::null()).stdout(Stdio::null()).env(LAUNCHER_VARIABLE, "1");
         child.env(CPU_VARIABLE, cpu.to_string());
+        match layer_mode {
+            LayerMode::Detached => child.env(DETACHED_LAYERS_VARIABLE, "1"),
+            LayerMode::Attached => child.env_remove(DETACHED_LAYERS_VARIABLE),
+        };
         // An own process group identifies the children that a dying launcher leaves, and keeps a terminal's signals away from containers.
         child.process_group(0);
         // SAFETY: calls only async-signal-safe functions. dup2 clears close-on-exec; fcntl does it when the number is right already.

@@ -100,7 +100,8 @@ impl Runtime {
         if let Some(range) = config.app_range {
             factory.networks.capture_calls(range);
         }
-        let launchers = Launchers::start(config.launcher.clone(), config.launchers, &factory.cgroups);
+        let launchers =
+            Launchers::start(config.launcher.clone(), factory.layer_mode(), config.launchers, &factory.cgroups);
         let launchers = launchers.map_err(Error::Start)?;
         factory.networks.inherit_call_sockets(call_sockets);
         let adoption = adopt::adopt(&containers, &factory, recorded)?;

@@ -1,5 +1,6 @@
 //! Thin, typed wrappers around kernel interfaces. Constants and structure layouts of the kernel appear only here.
 
+pub mod apparmor;
 pub mod assembler;
 mod bpf;
 pub mod capability;
@@ -9,6 +10,7 @@ pub mod interrupt;
 pub mod loop_device;
 pub mod mount;
 pub mod namespace;
+pub mod optional;
 pub mod pages;
 pub mod process;
 pub mod seccomp;

@@ -38,7 +38,7 @@ pub fn sysfs() -> io::Result<OwnedFd> {
     create_detached("sysfs", &[], safe | MountAttrFlags::MOUNT_ATTR_RDONLY)
 }
 
-/// Creates a detached procfs for another PID namespace (Linux 6.17).
+/// Creates a detached procfs for another PID namespace (Linux 6.18).
 pub fn proc_of(namespace: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let safe = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOEXEC;
     create_detached("proc", &[FsOption::Fd("pidns", namespace)], safe)

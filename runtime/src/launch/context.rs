@@ -3,7 +3,7 @@
 use std::ffi::CStr;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 use rustix::fs::Mode;
 
@@ -11,8 +11,9 @@ use super::protections::{Protection, Protections};
 use super::writable_layer::WritableLayerCache;
 use super::{inherited_settings, own_root};
 use crate::kernel::cgroup::{VisibleController, favordynmods, visible_controllers};
+use crate::kernel::optional::if_it_works;
 use crate::kernel::seccomp::{self, Instruction};
-use crate::kernel::{mount, namespace};
+use crate::kernel::{apparmor, namespace};
 use crate::steps::{HIDDEN_DIRECTORIES, HIDDEN_FILES, READ_ONLY};
 
 const STACK_BYTES: usize = 64 << 10;
@@ -38,6 +39,8 @@ pub struct LauncherContext {
     /// See [`NodeParameters::visible_controllers`](crate::steps::NodeParameters).
     pub visible_controllers: Vec<VisibleController>,
     pub has_ipv6: bool,
+    /// See [`NodeParameters::can_expose_outputs`](crate::steps::NodeParameters).
+    pub can_expose_outputs: bool,
     /// The CPUs that containers may use: the launcher's own set before it pinned itself to one.
     pub cpus: Vec<u64>,
     /// The highest limit of open files that the launcher can grant.
@@ -70,6 +73,7 @@ impl LauncherContext {
             let what = what.to_owned();
             move |error: io::Error| (what, error)
         };
+        enter_apparmor_profile();
         protect_process().map_err(step("protect itself from debuggers and other processes"))?;
         let max_open_files = if protections.has(Protection::InheritedSettings) {
             inherited_settings::reset()
@@ -83,10 +87,11 @@ impl LauncherContext {
         let network = namespace::current_network().map_err(step("open the host's network namespace"))?;
         own_root::unshare_mounts().map_err(step("create its own mount namespace"))?;
         protections.open_device_group().map_err(step("open the cgroup of all devices"))?;
+        let can_expose_outputs = if_it_works("mounting on /proc/1/fd", own_root::try_covering_own_fds()).is_some();
         let favordynmods_v2 = favordynmods::enable_on_v2(super::CGROUP_ROOT);
         let pidfd = rustix::process::pidfd_open(rustix::process::getpid(), rustix::process::PidfdFlags::empty());
         let pidfd = pidfd.map_err(|error| step("open its own pidfd")(error.into()))?;
-        let bare = protections.are_complete() && can_be_bare(&pidfd);
+        let bare = protections.are_complete() && can_be_bare();
         let proc = if bare { own_root::enter_empty_root() } else { own_root::enter_small_root() };
         let proc = proc.map_err(step("move into an empty root directory"))?;
         let favordynmods = speed_up_cgroup_joins(favordynmods_v2);
@@ -102,6 +107,7 @@ impl LauncherContext {
             present,
             visible_controllers: visible_controllers(&own_cgroups),
             has_ipv6,
+            can_expose_outputs,
             cpus,
             max_open_files,
             protections,
@@ -199,21 +205,22 @@ fn speed_up_cgroup_joins(v2: io::Result<bool>) -> Option<OwnedFd> {
         Ok(false) => favordynmods::mount_hierarchy().map(Some),
         other => other.map(|_| None),
     };
-    result.unwrap_or_else(|error| {
-        tracing::debug!(%error, "joining cgroups stays slow");
-        None
-    })
+    if_it_works("favordynmods", result).flatten()
 }
 
-/// Returns whether this launcher can work in a bare mount namespace: whether a container's `/proc` can be made from here and overlay layers
-/// need no path. Both are tried.
-fn can_be_bare(own: &OwnedFd) -> bool {
-    let tried = namespace::pid_namespace_of(own.as_fd()).and_then(|pids| mount::proc_of(pids.as_fd()));
-    let tried = tried.and_then(|_| super::overlay::detached());
-    if let Err(error) = &tried {
-        tracing::debug!(%error, "containers start from a mount namespace that is not empty");
+/// Returns whether this launcher can work in a bare mount namespace, in which overlay layers have no path.
+fn can_be_bare() -> bool {
+    std::env::var_os(super::DETACHED_LAYERS_VARIABLE).is_some()
+        && if_it_works("an empty mount namespace", own_root::try_empty_root()).is_some()
+}
+
+/// Containers and programs executed in them inherit the profile, so that it costs a launch nothing.
+fn enter_apparmor_profile() {
+    if apparmor::is_enabled()
+        && let Err(error) = apparmor::enter_profile()
+    {
+        eprintln!("bellows launcher: the host's AppArmor profiles apply to the programs of containers: {error}");
     }
-    tried.is_ok()
 }
 
 /// Returns a sealed, unreadable executable in memory, so that a container cannot trace a process that runs it.

@@ -135,12 +135,9 @@ pub fn set_owner(dir: BorrowedFd<'_>, owner: u32) -> io::Result<()> {
     })
 }
 
-/// Returns the tree with shifted owners: a clone of the shared one, or a new one where the kernel cannot clone detached mounts (before 6.15).
+/// Returns a clone of the shared tree with shifted owners. Needs [`super::LayerMode::Detached`].
 pub fn shifted(shared: BorrowedFd<'_>, userns: BorrowedFd<'_>) -> io::Result<OwnedFd> {
-    let copy = match mount::clone_mount(shared, c"") {
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => layer()?,
-        other => other?,
-    };
+    let copy = mount::clone_mount(shared, c"")?;
     mount::set_idmap(copy.as_fd(), userns)?;
     Ok(copy)
 }

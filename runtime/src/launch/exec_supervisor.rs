@@ -184,6 +184,7 @@ fn start_process(
         present: Vec::new(),
         visible_controllers: Vec::new(),
         has_ipv6: false,
+        can_expose_outputs: false,
         max_open_files: context.max_open_files,
         bare: false,
         mounts: Default::default(),

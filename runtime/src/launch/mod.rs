@@ -31,7 +31,8 @@ mod writable_layer;
 pub(crate) use context::raise_open_files;
 pub(crate) use devices::{layer as device_layer, shifted as idmapped_device_layer};
 pub use overlay::LayerMode;
-pub(crate) use overlay::detached as detached_layers;
+pub(crate) use overlay::try_detached as try_detached_layers;
+pub(crate) use own_root::{try_covering_own_fds, try_empty_root, try_overlay_in_small_root, unshare_mounts};
 pub use phases::LaunchPhase;
 #[doc(hidden)]
 pub use protections::Protection;
@@ -55,6 +56,9 @@ pub(crate) const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// Names the environment variable with the number of the CPU that a launcher uses.
 pub const CPU_VARIABLE: &str = "BELLOWS_LAUNCHER_CPU";
+
+/// Set in a launcher's environment if the runtime uses [`LayerMode::Detached`]. A probe of the launcher's own could disagree.
+pub(crate) const DETACHED_LAYERS_VARIABLE: &str = "BELLOWS_LAUNCHER_DETACHED_LAYERS";
 
 /// The freestanding init, compiled from `init/init.rs`.
 pub const INIT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));

@@ -1,4 +1,4 @@
-//! How the layers of a container's root file system get into its overlay. Which way the kernel supports is tested once.
+//! How the layers of a container's root file system get into its overlay. The runtime chooses the way once, at its start.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -8,7 +8,7 @@ use rustix::mount::{MountAttrFlags, MoveMountFlags, UnmountFlags, move_mount, un
 
 use super::{devices, writable_layer};
 use crate::kernel::mount::{self, FsOption};
-use crate::kernel::namespace;
+use crate::kernel::namespace::{self, PROBE_FIRST_ID};
 
 /// Where the launcher attaches the image while it mounts the overlay.
 const IMAGE: &str = "/image";
@@ -16,6 +16,9 @@ const IMAGE: &str = "/image";
 const WRITABLE: &str = "/writable";
 /// Directories that this needs in the launcher's root.
 pub const LAYER_DIRS: [&str; 2] = ["image", "writable"];
+
+/// The size of a writable layer that only a probe uses.
+const PROBE_BYTES: u64 = 64 << 10;
 
 /// How the overlay receives its layers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,18 +32,6 @@ pub enum LayerMode {
 }
 
 impl LayerMode {
-    /// Tests what this kernel supports. Other errors (no memory, no descriptors) are returned, because they say nothing about the kernel.
-    pub fn probe() -> io::Result<Self> {
-        match detached() {
-            Ok(()) => Ok(Self::Detached),
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ENOSYS | libc::EOPNOTSUPP)) => {
-                tracing::info!(%error, "this kernel does not accept detached mounts as overlay layers: attaching them for each launch");
-                Ok(Self::Attached)
-            }
-            Err(error) => Err(error),
-        }
-    }
-
     /// Mounts the overlay of device layer (if there is one), image and writable layer, detached.
     pub fn mount_overlay(
         self,
@@ -59,16 +50,19 @@ impl LayerMode {
     }
 }
 
-/// Mounts a test overlay from detached layers and drops it.
-pub fn detached() -> io::Result<()> {
-    let userns = namespace::user_namespace(0x3000_0000)?;
+/// Tries everything that [`LayerMode::Detached`] needs: cloning detached mounts, shifting the owners of a tmpfs, and an overlay over them.
+pub fn try_detached() -> io::Result<()> {
+    let userns = namespace::user_namespace(PROBE_FIRST_ID)?;
     // Two trees, because an overlay rejects the same layer twice.
-    let (devices, image) = (devices::layer()?, devices::layer()?);
-    for tree in [&devices, &image] {
-        mount::set_idmap(tree.as_fd(), userns.as_fd())?;
-    }
-    let writable = writable_layer::create(64 << 10)?;
-    LayerMode::Detached.mount_overlay(Some(devices.as_fd()), image.as_fd(), &writable).map(drop)
+    let shifted = || devices::shifted(devices::layer()?.as_fd(), userns.as_fd());
+    let writable = writable_layer::create(PROBE_BYTES)?;
+    let overlay = LayerMode::Detached.mount_overlay(Some(shifted()?.as_fd()), shifted()?.as_fd(), &writable)?;
+    mount::clone_mount(overlay.as_fd(), c"").map(drop)
+}
+
+/// Tries [`LayerMode::Attached`] with a detached mount whose owners are shifted. The caller's root must have [`LAYER_DIRS`].
+pub fn try_attached(image: BorrowedFd<'_>) -> io::Result<()> {
+    mount_attached(image, &writable_layer::create(PROBE_BYTES)?).map(drop)
 }
 
 /// The overlay keeps its own clones of the layers, so these are detached afterwards.

@@ -1,7 +1,7 @@
 //! Replaces the launcher's root directory by a nearly empty one, which each container's mount namespace starts with.
 
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{CWD, Mode};
 use rustix::mount::{
@@ -9,14 +9,38 @@ use rustix::mount::{
 };
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
-use super::overlay::LAYER_DIRS;
+use super::overlay::{self, LAYER_DIRS};
 use crate::kernel::mount::{self, FsOption};
+use crate::kernel::namespace;
 
 pub fn unshare_mounts() -> io::Result<()> {
     // SAFETY: a new mount namespace does not invalidate anything that this process holds.
     unsafe { unshare_unsafe(UnshareFlags::NEWNS)? };
     mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
     Ok(())
+}
+
+/// Tries what launches from [`enter_empty_root`] need beside detached layers: a `/proc` that is made from outside its PID namespace, and
+/// mounting on a detached mount.
+pub fn try_empty_root() -> io::Result<()> {
+    let own = rustix::process::pidfd_open(rustix::process::getpid(), rustix::process::PidfdFlags::empty())?;
+    let proc = mount::proc_of(namespace::pid_namespace_of(own.as_fd())?.as_fd())?;
+    mount::clone_without_origin(proc.as_fd()).map(drop)
+}
+
+/// Tries the mount of [`crate::steps::ChildStep::ExposeOutputs`] on the calling thread's own descriptors, and undoes it. Call it after
+/// [`unshare_mounts`].
+pub fn try_covering_own_fds() -> io::Result<()> {
+    const OWN_FDS: &str = "/proc/thread-self/fd";
+    attach(&empty_directory()?, OWN_FDS)?;
+    Ok(unmount(OWN_FDS, UnmountFlags::DETACH)?)
+}
+
+/// Mounts an overlay over `image` in the way that needs no optional feature. Changes the root of the calling thread for good.
+pub fn try_overlay_in_small_root(image: BorrowedFd<'_>) -> io::Result<()> {
+    let failed = |action: &'static str| move |error: io::Error| io::Error::other(format!("cannot {action}: {error}"));
+    unshare_mounts().and_then(|()| enter_small_root()).map_err(failed("change the root directory"))?;
+    overlay::try_attached(image).map_err(failed("mount an overlay"))
 }
 
 /// Makes an empty, read-only directory the root and unmounts the host's tree. Returns the host's `/proc`.

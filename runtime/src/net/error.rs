@@ -1,6 +1,7 @@
 use std::io;
 use std::net::Ipv4Addr;
 
+use super::conntrack::NEEDS_MODULE;
 use super::subnet::Ipv4Subnet;
 
 /// A failed network operation, most often on the network of one container address.
@@ -52,6 +53,8 @@ pub enum NetError {
         #[source]
         source: io::Error,
     },
+    #[error("cannot list tracked connections, so a later replica could continue those of this one; {NEEDS_MODULE}")]
+    ListConnections(#[source] io::Error),
     #[error("cannot remove the firewall table")]
     RemoveRules(#[source] io::Error),
     #[error("the addresses {subnet} are already used by {user} on this machine: choose another range")]

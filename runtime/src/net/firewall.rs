@@ -4,7 +4,6 @@
 //! waits for changes and restores the table at once.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -131,13 +130,6 @@ fn remove_iptables_rules() -> Result<(), NetError> {
 /// Loads the rules for replicas without egress, to find out whether the kernel has all that they need. Call it in a temporary network namespace.
 pub fn try_rules(subnet: Ipv4Subnet) -> Result<(), NetError> {
     FirewallTable::new(open_socket()?, subnet, None).load()
-}
-
-/// Deletes the tracked connections of an address that has none, to find out whether the kernel can do that.
-pub fn try_ending_connections() -> io::Result<()> {
-    let socket = open_socket().map_err(io::Error::other)?;
-    conntrack::delete_connections_from(&socket, Ipv4Addr::UNSPECIFIED)
-        .map_err(|error| io::Error::other(format!("cannot list tracked connections: {error}; {NEEDS_MODULE}")))
 }
 
 /// Returns the base chains of other programs that drop or reject packets unless a rule accepts them.

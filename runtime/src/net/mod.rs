@@ -39,7 +39,7 @@ pub use container::ContainerNetwork;
 pub use diag::{is_listening, is_listening_here};
 pub use dial::{INGRESS_ADDRESS, bind_to_ingress_address, bytes_acknowledged, connect, snmp_value, socket_in};
 pub use error::NetError;
-pub use firewall::{chains_that_block_egress, chains_that_drop_by_default, try_ending_connections, try_rules};
+pub use firewall::{chains_that_block_egress, chains_that_drop_by_default, try_rules};
 pub use manager::NetworkManager;
 pub use netlink::Netlink;
 pub use other_firewalls::{ChainManager, DroppingChain};

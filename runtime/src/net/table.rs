@@ -28,7 +28,8 @@ pub struct FirewallTable {
 impl FirewallTable {
     /// Changes nothing in the kernel yet.
     pub fn new(socket: Netlink, subnet: Ipv4Subnet, egress: Option<EgressRules>) -> Self {
-        let kernel = KernelTable { subnet, name: rules::table(subnet), socket, loaded: None, handle: 0 };
+        let name = rules::table(subnet);
+        let kernel = KernelTable { subnet, name, socket, loaded: None, handle: 0, can_end_connections: false };
         Self { kernel: Mutex::new(kernel), egress: Mutex::new(egress) }
     }
 
@@ -63,6 +64,9 @@ impl FirewallTable {
             return Ok(());
         }
         let mut kernel = self.kernel();
+        if allowed {
+            kernel.require_ending_connections()?;
+        }
         if !self.change_egress_set(&kernel, address, allowed)? {
             return self.load_changed(&mut kernel, |egress| egress.set(address, allowed));
         }
@@ -95,7 +99,11 @@ impl FirewallTable {
         if self.egress().as_ref().map_or(destinations.is_empty(), is_current) {
             return Ok(());
         }
-        self.load_changed(&mut self.kernel(), |egress| egress.targets.set(&[address], destinations))
+        let mut kernel = self.kernel();
+        if !destinations.is_empty() {
+            kernel.require_ending_connections()?;
+        }
+        self.load_changed(&mut kernel, |egress| egress.targets.set(&[address], destinations))
     }
 
     pub fn set_for_all(
@@ -204,6 +212,8 @@ struct KernelTable {
     loaded: Option<EncodedRules>,
     /// The table's handle after the last load. It differs if another program has created the table again.
     handle: u64,
+    /// Whether [`Self::require_ending_connections`] has succeeded.
+    can_end_connections: bool,
 }
 
 impl KernelTable {
@@ -255,6 +265,16 @@ impl KernelTable {
             || nftables::active_table_handle(&self.socket, &self.name)?.is_none_or(|handle| handle != self.handle)
             || nftables::chains_of(&self.socket, &self.name)?.iter().any(|chain| chain.drops_by_default)
             || self.loaded != Some(nftables::encoded_rules(&self.socket, &self.name)?))
+    }
+
+    /// Refuses a permission that [`Self::end_connections`] could not take back. No replica has the address that it tries.
+    fn require_ending_connections(&mut self) -> Result<(), NetError> {
+        if !self.can_end_connections {
+            conntrack::delete_connections_from(&self.socket, Ipv4Addr::UNSPECIFIED)
+                .map_err(NetError::ListConnections)?;
+            self.can_end_connections = true;
+        }
+        Ok(())
     }
 
     /// Packets of an established connection pass without a look at the permissions, also if a later replica with the same address sends them.

@@ -1,28 +1,62 @@
 //! File systems and mounts.
 
-use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use rustix::fs::StatVfsMountFlags;
 use rustix::mount::{FsOpenFlags, MountAttrFlags, fsopen};
 
 use super::{Probed, optional, required, yes};
 use crate::kernel::mount::{self, FsOption};
-use crate::kernel::namespace;
-use crate::launch::{detached_layers, device_layer};
+use crate::kernel::namespace::{self, PROBE_FIRST_ID, on_own_thread};
+use crate::launch::{try_detached_layers, try_empty_root, try_overlay_in_small_root};
 
 /// Mounted in every container.
 const FILE_SYSTEMS: [&str; 6] = ["overlay", "tmpfs", "proc", "sysfs", "devpts", "mqueue"];
 
 pub fn rows(images: &Path) -> Vec<Probed> {
+    let folder = images.ancestors().find(|ancestor| ancestor.is_dir()).unwrap_or(Path::new("/"));
+    let mut rows = parts_of_a_root(folder);
+
+    // Without its parts the overlay would fail too, and its remedy would mislead.
+    if rows.iter().all(|(_, found)| found.is_ok()) {
+        rows.push((
+            required(
+                "overlay on id-mapped layers",
+                "the container's root file system",
+                "Linux 5.19 or newer (Ubuntu 22.04: install linux-generic-hwe-22.04), and a root that is no initramfs",
+            ),
+            yes(plain_overlay(folder)),
+        ));
+    }
+
+    rows.push((
+        optional(
+            "overlay over detached mounts (lowerdir+)",
+            "keeping images mounted, and preparing root file systems",
+            "each start mounts its layers itself, which takes longer (available since Linux 6.15)",
+        ),
+        yes(try_detached_layers()),
+    ));
+    rows.push((
+        optional(
+            "/proc of another PID namespace (pidns=)",
+            "starting containers in an empty mount namespace",
+            "each container unmounts its launcher's file systems: starts take 50 us longer (available since Linux 6.18)",
+        ),
+        yes(try_empty_root()),
+    ));
+    rows
+}
+
+fn parts_of_a_root(images: &Path) -> Vec<Probed> {
     vec![
         (
             required(
                 "mount API (fsopen, fsmount, move_mount)",
                 "mounts that only the container sees",
-                "Linux 5.12 or newer; in a container, run it privileged",
+                "Linux 5.2 or newer; in a container, run it privileged",
             ),
             yes(tmpfs()),
         ),
@@ -30,7 +64,7 @@ pub fn rows(images: &Path) -> Vec<Probed> {
             required(
                 "file systems overlay, tmpfs, proc, sysfs, devpts, mqueue",
                 "the container's root file system",
-                "modprobe overlay; a kernel built with CONFIG_OVERLAY_FS, CONFIG_POSIX_MQUEUE, CONFIG_DEVPTS_FS",
+                "modprobe overlay; a kernel built with CONFIG_OVERLAY_FS, CONFIG_POSIX_MQUEUE, CONFIG_UNIX98_PTYS",
             ),
             file_systems(),
         ),
@@ -38,48 +72,19 @@ pub fn rows(images: &Path) -> Vec<Probed> {
             required(
                 "id-mapped mounts on the file system with the images",
                 "sharing an unpacked image between containers",
-                "Linux 5.12 or newer; put the images on ext4, xfs or btrfs (--store)",
+                "put the images on ext4, xfs or btrfs (--store), with Linux 5.15 or newer",
             ),
-            idmapped_images(images),
+            idmapped_images(images).map(|_| file_system_of(images)),
         ),
         (
-            optional(
-                "id-mapped tmpfs",
-                "sharing the device nodes between containers",
-                "each container gets its own device nodes: starts take 0.1 ms longer (available since Linux 6.3)",
+            required(
+                "executing programs on the file system with the images",
+                "the programs of containers",
+                "mount that file system without noexec, or put the images on another one (--store)",
             ),
-            yes(idmapped_tmpfs()),
-        ),
-        (
-            optional(
-                "overlay over detached mounts (lowerdir+)",
-                "building root file systems without attaching their layers",
-                "layers are briefly attached in the launcher's mount namespace: starts take 0.2 ms longer (available since Linux 6.15)",
-            ),
-            yes(detached_layers()),
-        ),
-        (
-            optional(
-                "cloning detached mounts",
-                "sharing device nodes and /sys between containers",
-                "each slot has its own, which costs 50 us and 20 KiB (available since Linux 6.15)",
-            ),
-            tmpfs().and_then(|tree| yes(mount::clone_mount(tree.as_fd(), c""))),
-        ),
-        (
-            optional(
-                "/proc of another PID namespace (pidns=)",
-                "starting containers in an empty mount namespace",
-                "each container unmounts its launcher's file systems: starts take 50 us longer (available since Linux 6.17)",
-            ),
-            yes(proc_of_other_namespace()),
+            yes(allows_execution(images)),
         ),
     ]
-}
-
-fn proc_of_other_namespace() -> io::Result<OwnedFd> {
-    let own = rustix::process::pidfd_open(rustix::process::getpid(), rustix::process::PidfdFlags::empty())?;
-    mount::proc_of(namespace::pid_namespace_of(own.as_fd())?.as_fd())
 }
 
 fn tmpfs() -> io::Result<OwnedFd> {
@@ -95,21 +100,28 @@ fn file_systems() -> io::Result<String> {
     Ok("yes".to_owned())
 }
 
-fn idmapped_tmpfs() -> io::Result<OwnedFd> {
-    let userns = namespace::user_namespace(0x3000_0000)?;
-    let tree = device_layer()?;
-    mount::set_idmap(tree.as_fd(), userns.as_fd())?;
-    Ok(tree)
+fn file_system_of(folder: &Path) -> String {
+    mount::file_system_type(folder).unwrap_or_else(|| "unknown".to_owned())
 }
 
-fn idmapped_images(images: &Path) -> io::Result<String> {
-    let folder = images.ancestors().find(|ancestor| ancestor.is_dir()).unwrap_or(Path::new("/"));
-    let kind = mount::file_system_type(folder).unwrap_or_else(|| "unknown".to_owned());
-    let path = CString::new(folder.as_os_str().as_bytes())?;
-    let userns = namespace::user_namespace(0x3000_0000)?;
-    let tree = mount::clone_mount(rustix::fs::CWD, &path)?;
+/// Returns a detached mount of the folder, with shifted owners.
+fn idmapped_images(folder: &Path) -> io::Result<OwnedFd> {
+    let userns = namespace::user_namespace(PROBE_FIRST_ID)?;
+    let tree = mount::clone_host_tree(folder, false)?;
     match mount::set_idmap(tree.as_fd(), userns.as_fd()) {
-        Ok(()) => Ok(kind),
-        Err(error) => Err(io::Error::other(format!("{} is on {kind}: {error}", folder.display()))),
+        Ok(()) => Ok(tree),
+        Err(error) => Err(io::Error::other(format!("{} is on {}: {error}", folder.display(), file_system_of(folder)))),
     }
+}
+
+fn allows_execution(folder: &Path) -> io::Result<()> {
+    if rustix::fs::statvfs(folder)?.f_flag.contains(StatVfsMountFlags::NOEXEC) {
+        return Err(io::Error::other(format!("{} is mounted with noexec", folder.display())));
+    }
+    Ok(())
+}
+
+fn plain_overlay(folder: &Path) -> io::Result<()> {
+    let image = idmapped_images(folder)?;
+    on_own_thread("probe", || try_overlay_in_small_root(image.as_fd()))
 }

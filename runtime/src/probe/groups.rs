@@ -24,10 +24,10 @@ pub fn rows() -> Vec<Probed> {
     ));
     rows.push((optional("cgroup controller io", "limits of block I/O", "no such limits"), controller("io")));
     rows.push((
-        optional(
+        required(
             "device filter (v1 controller, or BPF program)",
             "blocking device nodes contained in images",
-            "only file permissions protect such nodes; containers still cannot create any",
+            "a kernel built with CONFIG_CGROUP_BPF; with cgroup v1, mount the controller devices; in a container, run it privileged",
         ),
         cgroup::device_list(root),
     ));
@@ -46,10 +46,6 @@ fn v2(root: &Path) -> Vec<Probed> {
                 "v1: the new process waits until it is moved",
             ),
             cgroup::clone_into(root),
-        ),
-        (
-            row("cgroup.kill", "killing all processes of a container at once", "processes are killed one by one"),
-            cgroup::kill_file(root),
         ),
         (
             row(

@@ -6,11 +6,14 @@ mod files;
 mod groups;
 mod network;
 mod processes;
+mod security;
 
 use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::security::with_selinux_named;
 
 /// A kernel feature and the result of probing it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,16 +37,17 @@ struct Row {
     needed_for: &'static str,
     /// What happens without it.
     without: &'static str,
-    /// How to get it. Only for features that the runtime requires.
-    fix: Option<&'static str>,
+    /// How to get it. Empty if only a newer kernel has it.
+    fix: &'static str,
+    required: bool,
 }
 
 type Probed = (Row, io::Result<String>);
 
 /// Probes all features. `images` is the folder for images, which need not exist yet.
 pub fn features(images: &Path) -> Vec<Feature> {
-    let probed = [processes::rows(), groups::rows(), files::rows(images), network::rows()];
-    probed.into_iter().flatten().map(feature).collect()
+    let probed = [processes::rows(), groups::rows(), files::rows(images), network::rows(), security::rows()];
+    probed.into_iter().flatten().map(feature).map(with_selinux_named).collect()
 }
 
 fn feature((row, found): Probed) -> Feature {
@@ -52,17 +56,17 @@ fn feature((row, found): Probed) -> Feature {
         found: found.map_err(|error| error.to_string()),
         needed_for: row.needed_for.to_owned(),
         without: row.without.to_owned(),
-        mend: row.fix.unwrap_or_default().to_owned(),
-        required: row.fix.is_some(),
+        mend: row.fix.to_owned(),
+        required: row.required,
     }
 }
 
 fn required(feature: &'static str, needed_for: &'static str, fix: &'static str) -> Row {
-    Row { feature, needed_for, without: "no container starts", fix: Some(fix) }
+    Row { feature, needed_for, without: "no container starts", fix, required: true }
 }
 
 fn optional(feature: &'static str, needed_for: &'static str, without: &'static str) -> Row {
-    Row { feature, needed_for, without, fix: None }
+    Row { feature, needed_for, without, fix: "", required: false }
 }
 
 fn yes<T>(result: io::Result<T>) -> io::Result<String> {

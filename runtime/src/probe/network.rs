@@ -10,6 +10,7 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use super::{Probed, required, yes};
+use crate::kernel::namespace::on_own_thread;
 use crate::net::{self, Ipv4Subnet, Netlink};
 
 pub fn rows() -> Vec<Probed> {
@@ -43,13 +44,11 @@ pub fn rows() -> Vec<Probed> {
 
 /// Runs a probe on a thread with a temporary network namespace.
 fn in_new_network(attempt: fn() -> io::Result<String>) -> io::Result<String> {
-    let inside = move || {
+    on_own_thread("probe", move || {
         // SAFETY: changes only this thread's network namespace, and the thread does nothing else.
         unsafe { unshare_unsafe(UnshareFlags::NEWNET) }?;
         attempt()
-    };
-    let result = std::thread::spawn(inside).join();
-    result.unwrap_or_else(|_| Err(io::Error::other("the probe panicked")))
+    })
 }
 
 fn veth() -> io::Result<String> {

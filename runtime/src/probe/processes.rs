@@ -27,7 +27,7 @@ pub fn rows() -> Vec<Probed> {
         "root in a container has no rights outside",
         "sysctl -w user.max_user_namespaces=65536; in a container, run it privileged",
     );
-    let mut rows = vec![(users, yes(namespace::user_namespace(0x3000_0000)))];
+    let mut rows = vec![(users, yes(namespace::user_namespace(namespace::PROBE_FIRST_ID)))];
     rows.extend(namespaces().map(|(flag, row)| (row, yes(sys::try_clone(flag as u32 as u64, None)))));
     rows.push((
         required("seccomp filters", "restricting system calls", "a kernel built with CONFIG_SECCOMP_FILTER"),
@@ -53,7 +53,15 @@ pub fn rows() -> Vec<Probed> {
         ),
         join(),
     ));
-    rows.push((required("close_range", "keeping open files from containers", "Linux 5.9 or newer"), close_range()));
+    rows.push((required("close_range", "keeping open files from containers", "Linux 5.11 or newer"), close_range()));
+    rows.push((
+        required(
+            "lists of child processes",
+            "finding a container's program",
+            "a kernel built with CONFIG_PROC_CHILDREN",
+        ),
+        yes(std::fs::read("/proc/thread-self/children")),
+    ));
     rows.push((
         optional(
             "pressure stall information",
@@ -97,10 +105,10 @@ fn join() -> io::Result<String> {
     }
 }
 
-/// Closes numbers that no descriptor can have.
+/// Marks numbers that no descriptor can have.
 fn close_range() -> io::Result<String> {
     // SAFETY: no descriptor has such a number.
-    match unsafe { libc::syscall(libc::SYS_close_range, u32::MAX - 1, u32::MAX, 0) } {
+    match unsafe { libc::syscall(libc::SYS_close_range, u32::MAX - 1, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) } {
         0 => Ok("yes".to_owned()),
         _ => Err(io::Error::last_os_error()),
     }

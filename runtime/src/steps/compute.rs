@@ -139,7 +139,7 @@ fn child(spec: &ContainerSpec, node: &NodeParameters) -> Vec<ChildStep> {
         steps.push(ChildStep::MakeRootReadOnly);
     }
     if spec.has_init() {
-        steps.push(ChildStep::ExposeOutputs);
+        steps.extend(node.can_expose_outputs.then_some(ChildStep::ExposeOutputs));
         steps.extend(drop_privileges(spec));
         steps.push(if spec.idle { ChildStep::SkipProgram } else { ChildStep::StartProgram });
     } else {

@@ -279,6 +279,8 @@ pub struct NodeParameters {
     pub visible_controllers: Vec<VisibleController>,
     /// Whether the kernel has IPv6. Containers can use it on their loopback device only.
     pub has_ipv6: bool,
+    /// Whether [`ChildStep::ExposeOutputs`] is possible. SELinux may forbid it.
+    pub can_expose_outputs: bool,
     /// The launcher's own limit, which containers cannot exceed.
     pub max_open_files: u64,
     /// Whether the launcher's mount namespace holds only an empty directory.

@@ -17,6 +17,7 @@ fn plan_in(bare: bool, change: impl FnOnce(&mut ContainerSpec)) -> LaunchPlan {
         present,
         visible_controllers: Vec::new(),
         has_ipv6: true,
+        can_expose_outputs: true,
         max_open_files: 4096,
         bare,
         mounts: Default::default(),

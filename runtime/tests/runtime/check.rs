@@ -10,11 +10,15 @@ use bellows_runtime::handle::{ContainerExit, Feature};
 use bellows_runtime::{Runtime, RuntimeConfig};
 use bellows_testkit::needs;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+use rustix::mount::{MountFlags, MountPropagationFlags, mount_bind, mount_change, mount_remount};
+use rustix::thread::{UnshareFlags, unshare_unsafe};
+use seccompiler::{
+    BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule,
+};
 
 use crate::support::{TestNode, test_node};
 
-const START: &str = "starting a container (overlay on id-mapped layers)";
+const START: &str = "starting a container";
 const CALLS: &str = "redirecting connections (BPF sk_lookup)";
 const VOLUMES: &str = "ext4 on loop devices";
 const STANDBY: &str = "reclaiming and prefetching memory";
@@ -61,11 +65,11 @@ fn the_check_tries_everything_beside_a_running_node_and_leaves_nothing() {
     node.assert_clean();
 }
 
-/// Runs the check on a thread for which one system call fails, as on a kernel without it.
-fn check_without(call: libc::c_long, config: &CheckConfig) -> Vec<Feature> {
+/// Runs the check on a thread for which a system call fails with `errno`: always, or if one of the `rules` matches.
+fn check_with_error(call: libc::c_long, rules: Vec<SeccompRule>, errno: i32, config: &CheckConfig) -> Vec<Feature> {
     let architecture = std::env::consts::ARCH.try_into().expect("seccompiler knows this architecture");
-    let missing = SeccompAction::Errno(libc::ENOSYS.cast_unsigned());
-    let filter = SeccompFilter::new([(call, Vec::new())].into(), SeccompAction::Allow, missing, architecture);
+    let refused = SeccompAction::Errno(errno.cast_unsigned());
+    let filter = SeccompFilter::new([(call, rules)].into(), SeccompAction::Allow, refused, architecture);
     let program = BpfProgram::try_from(filter.expect("a valid filter")).expect("it compiles");
     let run = || {
         seccompiler::apply_filter(&program).expect("installed");
@@ -74,17 +78,84 @@ fn check_without(call: libc::c_long, config: &CheckConfig) -> Vec<Feature> {
     std::thread::scope(|scope| scope.spawn(run).join()).expect("the check ends")
 }
 
+/// Runs the check as on a kernel without this system call.
+fn check_without(call: libc::c_long, config: &CheckConfig) -> Vec<Feature> {
+    check_with_error(call, Vec::new(), libc::ENOSYS, config)
+}
+
+fn argument_is(index: u8, value: u64) -> Vec<SeccompRule> {
+    let condition = SeccompCondition::new(index, SeccompCmpArgLen::Dword, SeccompCmpOp::Eq, value).expect("valid");
+    vec![SeccompRule::new(vec![condition]).expect("valid")]
+}
+
+fn missing_and_required(features: &[Feature]) -> Vec<&Feature> {
+    features.iter().filter(|one| one.required && one.found.is_err()).collect()
+}
+
+/// Linux 6.1 answers EOPNOTSUPP, and 6.12 EBADF. Security modules and system call filters give other errors.
+#[test]
+fn containers_start_whatever_error_an_optional_feature_gives() {
+    const FSCONFIG_SET_FD: u64 = 5;
+    let (node, folder) = (test_node(), tempfile::tempdir().expect("a folder"));
+    for errno in [libc::EBADF, libc::EOPNOTSUPP, libc::EACCES, libc::ENOMEM] {
+        let by_descriptor = argument_is(1, FSCONFIG_SET_FD);
+        let features = check_with_error(libc::SYS_fsconfig, by_descriptor, errno, &config(&node, folder.path()));
+        assert!(features.iter().any(|one| one.feature.contains("lowerdir+") && one.found.is_err()), "{features:#?}");
+        assert_eq!(missing_and_required(&features), [] as [&Feature; 0], "with error {errno}");
+        assert_eq!(tried(features)[START].found, Ok("yes".to_owned()));
+    }
+}
+
+/// Linux 6.15 to 6.17 have detached layers, and no `/proc` for another PID namespace.
+#[test]
+fn containers_start_with_only_one_of_the_two_faster_ways() {
+    const PIDFD_GET_PID_NAMESPACE: u64 = 0xff05;
+    let (node, folder) = (test_node(), tempfile::tempdir().expect("a folder"));
+    let of_pidfd = argument_is(1, PIDFD_GET_PID_NAMESPACE);
+    let features = check_with_error(libc::SYS_ioctl, of_pidfd, libc::ENOTTY, &config(&node, folder.path()));
+    assert!(features.iter().any(|one| one.feature.contains("pidns=") && one.found.is_err()), "{features:#?}");
+    assert_eq!(missing_and_required(&features), [] as [&Feature; 0]);
+    assert_eq!(tried(features)[START].found, Ok("yes".to_owned()));
+}
+
+#[test]
+fn the_kernels_version_is_the_remedy_only_if_the_plain_overlay_fails() {
+    let (node, folder) = (test_node(), tempfile::tempdir().expect("a folder"));
+    let features = check_without(libc::SYS_move_mount, &config(&node, folder.path()));
+    let missing = missing_and_required(&features);
+    assert!(matches!(missing[..], [one] if one.feature == "overlay on id-mapped layers"), "{missing:#?}");
+    assert!(missing[0].mend.contains("Linux 5.19"), "{missing:#?}");
+    assert!(tried(features).is_empty());
+}
+
+#[test]
+fn images_on_a_file_system_with_noexec_are_named() {
+    let (node, folder) = (test_node(), tempfile::tempdir().expect("a folder"));
+    let run = || {
+        // SAFETY: changes only this thread's mount namespace.
+        unsafe { unshare_unsafe(UnshareFlags::NEWNS) }.expect("a mount namespace");
+        mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).expect("private mounts");
+        mount_bind(folder.path(), folder.path()).expect("mounted");
+        mount_remount(folder.path(), MountFlags::BIND | MountFlags::NOEXEC, "").expect("remounted");
+        check::run(&config(&node, folder.path()))
+    };
+    let features = std::thread::scope(|scope| scope.spawn(run).join()).expect("the check ends");
+    let missing = missing_and_required(&features);
+    assert!(matches!(missing[..], [one] if one.mend.contains("without noexec")), "{missing:#?}");
+}
+
 /// No probe uses these calls for a required feature, so only a container shows that they are missing.
 #[test]
 fn a_missing_system_call_fails_the_feature_that_needs_it() {
     let (node, folder) = (test_node(), tempfile::tempdir().expect("a folder"));
+    const BPF_LINK_CREATE: u64 = 28;
     let cases = [
-        (libc::SYS_move_mount, START, true, "Linux 5.19"),
-        (libc::SYS_bpf, CALLS, true, "CONFIG_BPF_SYSCALL"),
-        (libc::SYS_process_madvise, STANDBY, false, "Linux 5.19"),
+        (libc::SYS_bpf, argument_is(0, BPF_LINK_CREATE), CALLS, true, "CONFIG_BPF_SYSCALL"),
+        (libc::SYS_sethostname, Vec::new(), START, true, "no probed feature is missing"),
+        (libc::SYS_process_madvise, Vec::new(), STANDBY, false, "process_madvise"),
     ];
-    for (call, name, is_required, remedy) in cases {
-        let features = tried(check_without(call, &config(&node, folder.path())));
+    for (call, rules, name, is_required, remedy) in cases {
+        let features = tried(check_with_error(call, rules, libc::ENOSYS, &config(&node, folder.path())));
         let one = features.get(name).unwrap_or_else(|| panic!("{name} was not tried: {features:#?}"));
         assert!(one.found.as_ref().is_err_and(|cause| cause.contains("Function not implemented")), "{one:?}");
         assert!(one.required == is_required && one.mend.contains(remedy), "{one:?}");

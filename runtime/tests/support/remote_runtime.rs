@@ -117,7 +117,7 @@ pub fn descriptors(pid: u32) -> Descriptors {
         let Ok(target) = std::fs::read_link(entry.path()) else { continue };
         let target = target.to_string_lossy().into_owned();
         let kind = match target.split_once(':') {
-            // `anon_inode:[pidfd]` before Linux 6.9, `anon_inode:[eventfd]`.
+            // `anon_inode:[pidfd]`, `anon_inode:[eventfd]`.
             Some(("anon_inode", name)) => name.trim_matches(['[', ']']).to_owned(),
             Some((kind, _)) if !target.starts_with('/') => kind.to_owned(),
             _ if target.contains("/containers/") => "container's file".to_owned(),

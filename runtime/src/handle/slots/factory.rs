@@ -4,8 +4,9 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use super::{Ipv4Subnet, RetainedMounts, Slot, SlotError};
 use crate::kernel::cgroup::NodeCgroup;
+use crate::kernel::optional::if_it_works;
 use crate::kernel::{ids, namespace};
-use crate::launch::{LayerMode, detects_changes, device_layer, idmapped_device_layer};
+use crate::launch::{LayerMode, detects_changes, device_layer, idmapped_device_layer, try_detached_layers};
 use crate::net::{ContainerNetwork, NetworkManager};
 
 #[derive(Debug)]
@@ -28,13 +29,9 @@ impl SlotFactory {
                 tracing::warn!(error = &error as &dyn std::error::Error, "cannot remove unused cgroups");
             }
         })?;
-        let mut factory = Self { cgroups, networks, devices: None, detects_changes: false, subnet, uid_base };
-        let failed = |what| move |source| SlotError::Mapping { slot: 0, what, source };
-        if LayerMode::probe().map_err(failed("mount a test overlay"))? == LayerMode::Detached {
-            factory.devices = Some(device_layer().map_err(failed("make the device layer"))?);
-            factory.detects_changes = detects_changes().map_err(failed("test a writable layer"))?;
-        }
-        Ok(factory)
+        let devices = if_it_works("detached overlay layers", try_detached_layers().and_then(|()| device_layer()));
+        let detects_changes = devices.is_some() && if_it_works("exact change times", detects_changes()) == Some(true);
+        Ok(Self { cgroups, networks, devices, detects_changes, subnet, uid_base })
     }
 
     pub fn layer_mode(&self) -> LayerMode {
@@ -67,12 +64,10 @@ impl SlotFactory {
         Ok(())
     }
 
-    /// Call it before a network is dropped: a connection whose peer is silent would keep the namespace for minutes.
+    /// Call it before a network is dropped or reused: a connection whose peer is silent would stay for minutes. Without
+    /// `CONFIG_INET_DIAG_DESTROY` it does stay, and the network is not reused.
     pub fn close_orphaned_connections(&self, slot: &Slot) {
-        if let Err(error) = self.networks.close_connections(&slot.network) {
-            let error = &error as &dyn std::error::Error;
-            tracing::debug!(error, "orphaned connections delay the removal of a network");
-        }
+        if_it_works("closing sockets", self.networks.close_connections(&slot.network));
     }
 
     pub fn no_address(&self) -> SlotError {

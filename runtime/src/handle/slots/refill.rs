@@ -117,10 +117,7 @@ impl SharedSlotPool {
     /// Prepares a slot after its quarantine: new cgroups if memory is still charged to the old ones, reset network counters. If a socket
     /// or a sysctl is left, the whole slot is made anew, because the next container would see it.
     fn renewed(&self, mut slot: Slot) -> Result<Slot, SlotError> {
-        if let Err(error) = self.factory.networks.close_connections(&slot.network) {
-            slot.group.remove()?;
-            return Err(error.into());
-        }
+        self.factory.close_orphaned_connections(&slot);
         if slot.has_changed_settings || !self.factory.networks.has_no_sockets(&slot.network) {
             let number = slot.number;
             slot.group.remove()?;

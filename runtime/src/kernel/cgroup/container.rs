@@ -209,9 +209,9 @@ impl ContainerCgroup {
         each!(&self.version, group => group.memory_peak_bytes())
     }
 
-    /// Has no effect with cgroup v2 before Linux 6.12.
-    pub fn reset_memory_peak(&self) {
-        each!(&self.version, group => group.reset_memory_peak());
+    /// Cgroup v2 cannot do it before Linux 6.12. The peak is then unknown.
+    pub fn reset_memory_peak(&mut self) {
+        each!(&mut self.version, group => group.reset_memory_peak());
     }
 
     pub fn memory_controller(&self) -> MemoryController {
@@ -245,14 +245,6 @@ impl ContainerCgroup {
     /// Number of processes that the kernel killed for lack of memory since the cgroup was created.
     pub fn oom_kills(&self) -> Result<u64, CgroupError> {
         each!(&self.version, group => group.oom_kills())
-    }
-
-    /// Kills all processes at once, including those being forked (v2). Does nothing on v1.
-    pub fn kill(&self) -> Result<(), CgroupError> {
-        match &self.version {
-            Version::V1(_) => Ok(()),
-            Version::V2(group) => group.kill(),
-        }
     }
 
     pub fn pids(&self) -> Result<Vec<u32>, CgroupError> {

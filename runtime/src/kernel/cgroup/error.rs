@@ -6,7 +6,9 @@ use super::FREEZE_TIMEOUT;
 /// A failed cgroup operation, with the file or directory concerned.
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
-    #[error("no cgroup controllers for CPU, memory and processes are mounted at {0}; mount cgroup2 there")]
+    #[error(
+        "the cgroup controllers for CPU, memory, processes, freezing and devices are not all mounted at {0}; mount cgroup2 there"
+    )]
     NotMounted(PathBuf),
     /// Only cgroups without processes can enable controllers for their children.
     #[error(
@@ -33,6 +35,8 @@ pub enum CgroupError {
         #[source]
         source: io::Error,
     },
+    #[error("cannot load the BPF program that keeps containers from using the host's devices")]
+    LoadDevices(#[source] io::Error),
     #[error("cannot attach the device filter to cgroup {path}")]
     Devices {
         path: PathBuf,

@@ -22,7 +22,7 @@ mod visible;
 pub use container::{ContainerCgroup, JoinMethod};
 pub use error::CgroupError;
 pub use lookup::{base_of_group, group_of_process};
-pub use probe::{clone_into, controller, device_list, freezer, kill_file};
+pub use probe::{clone_into, controller, device_list, freezer};
 pub use relocation::leave_service;
 #[cfg(feature = "weakened-launcher")]
 pub use v1::find as hierarchy_of;

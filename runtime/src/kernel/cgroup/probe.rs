@@ -36,12 +36,6 @@ pub fn clone_into(root: &Path) -> io::Result<String> {
     sys::try_clone(0, Some(dir.as_fd())).map(|()| "yes".to_owned())
 }
 
-/// Writes `cgroup.kill` of an empty cgroup.
-pub fn kill_file(root: &Path) -> io::Result<String> {
-    let group = TemporaryCgroup::create(root)?;
-    fs::write(group.0.join("cgroup.kill"), "1").map(|()| "yes".to_owned())
-}
-
 fn is_v2(root: &Path) -> bool {
     root.join("cgroup.controllers").exists()
 }

@@ -100,13 +100,8 @@ impl MemoryController {
             return request_reclaim(&self.file("memory.force_empty"), "0");
         }
         let request = |value: String| request_reclaim(&self.file("memory.reclaim"), &value);
-        match request(format!("{STEP_BYTES} swappiness=100")) {
-            // Linux before 6.11 knows only the machine's `vm.swappiness`.
-            Err(CgroupError::Write { source, .. }) if source.raw_os_error() == Some(libc::EINVAL) => {
-                request(STEP_BYTES.to_string())
-            }
-            other => other,
-        }
+        // Linux before 6.11 knows only the machine's `vm.swappiness`.
+        request(format!("{STEP_BYTES} swappiness=100")).or_else(|_| request(STEP_BYTES.to_string()))
     }
 }
 

@@ -109,6 +109,20 @@ fn v2_writes_and_reads_its_files() {
 }
 
 #[test]
+fn a_peak_that_cannot_be_reset_is_not_shown_for_the_next_container() {
+    let fake = v2();
+    // A number that even root cannot write.
+    let peak = fake.root().join("bellows/n1/s3/memory.peak");
+    fs::remove_file(&peak).expect("removed");
+    std::os::unix::fs::symlink("/proc/sys/kernel/cap_last_cap", peak).expect("linked");
+    let cgroups = NodeCgroup::prepare(fake.root(), "bellows/n1", None, None).expect("prepared");
+    let mut group = cgroups.group("s3").expect("a group");
+    assert!(group.memory_peak_bytes().is_some());
+    group.reset_memory_peak();
+    assert_eq!(group.memory_peak_bytes(), None);
+}
+
+#[test]
 fn a_failed_freeze_is_undone_and_the_next_container_starts_thawed() {
     let fake = v2();
     let cgroups = NodeCgroup::prepare(fake.root(), "bellows/n1", None, None).expect("prepared");
@@ -192,12 +206,19 @@ fn v1_finds_controllers_mounted_together() {
     fake.write("cpu,cpuacct/n/s1/cpuacct.usage", "5000000\n");
     fake.write("memory/n/memory.usage_in_bytes", "10000\n");
     fake.write("memory/n/memory.stat", "active_anon 1\ntotal_inactive_anon 3000\ntotal_active_anon 2000\ntotal_active_file 3000\ntotal_unevictable 1000\n");
+    assert!(device_list(fake.root()).is_err());
+    let unfiltered = NodeCgroup::prepare(fake.root(), "n", None, None);
+    assert!(matches!(unfiltered, Err(CgroupError::NotMounted(_))), "containers could use the host's devices");
+    for file in ["cgroup.procs", "n/devices.deny", "n/devices.allow"] {
+        fake.write(&format!("devices/{file}"), "");
+    }
     let cgroups = NodeCgroup::prepare(fake.root(), "n", None, None).expect("prepared");
+    assert_eq!(fake.read("devices/n/devices.deny"), "a");
     fake.write("freezer/n/s7/freezer.state", "");
     assert_eq!(cgroups.names().expect("names"), ["s1", "s7"], "also those in one hierarchy only");
     assert_eq!(cgroups.memory_bytes().expect("memory"), 6000, "without caches, own and of children");
     assert_eq!(freezer(fake.root()).expect("found"), "v1");
-    assert!(device_list(fake.root()).is_err() && controller(fake.root(), "io").is_err());
+    assert!(device_list(fake.root()).is_ok() && controller(fake.root(), "io").is_err());
     let mut group = cgroups.group("s1").expect("a group");
     group.set_limits(&ContainerLimits { cpu_milli: 500, ..ContainerLimits::default() }).expect("limits");
     assert_eq!(fake.read("cpu,cpuacct/n/s1/cpu.cfs_quota_us"), "50000");

@@ -23,7 +23,8 @@ pub struct NodeCgroupV1 {
     /// Root of each controller's hierarchy. Controllers mounted together share one.
     roots: BTreeMap<&'static str, PathBuf>,
     dirs: BTreeMap<&'static str, PathBuf>,
-    devices: Option<PathBuf>,
+    /// Root of the hierarchy of device rules.
+    devices: PathBuf,
     /// Root of the block I/O hierarchy. Only containers with an I/O limit have a directory there.
     blkio: Option<PathBuf>,
     /// The node's directory, relative to each root.
@@ -32,7 +33,9 @@ pub struct NodeCgroupV1 {
 
 impl NodeCgroupV1 {
     pub fn prepare(root: &Path, parent: &str, capacity: Option<Capacity>) -> Result<Self, CgroupError> {
-        let (roots, devices, blkio) = (mounted(root)?, find(root, "devices")?, find(root, "blkio")?);
+        let roots = mounted(root)?;
+        let devices = find(root, "devices")?.ok_or_else(|| CgroupError::NotMounted(root.to_owned()))?;
+        let blkio = find(root, "blkio")?;
         let mut node = Self { roots, dirs: BTreeMap::new(), devices, blkio, below: parent.to_owned() };
         match node.create(capacity) {
             Ok(()) => Ok(node),
@@ -52,15 +55,12 @@ impl NodeCgroupV1 {
         }
         // New cgroups inherit it, and each can change its own. Without swap, a memory limit bounds real memory.
         tree::write_if_exists(&self.dir("memory").join("memory.swappiness"), "0")?;
-        match &self.devices {
-            Some(root) => allow_devices(&tree::create_all(root, &self.below)?),
-            None => Ok(()),
-        }
+        allow_devices(&tree::create_all(&self.devices, &self.below)?)
     }
 
     fn hierarchies(&self) -> Vec<&PathBuf> {
         let blkio = self.blkio_dir().and(self.blkio.as_ref());
-        let mut roots: Vec<&PathBuf> = self.roots.values().chain(&self.devices).chain(blkio).collect();
+        let mut roots: Vec<&PathBuf> = self.roots.values().chain([&self.devices]).chain(blkio).collect();
         roots.dedup();
         roots
     }
@@ -76,10 +76,7 @@ impl NodeCgroupV1 {
     }
 
     pub fn add_launcher(&self, pid: u32) -> Result<(), CgroupError> {
-        match &self.devices {
-            Some(root) => tree::write(&root.join(&self.below).join("cgroup.procs"), &pid.to_string()),
-            None => Ok(()),
-        }
+        tree::write(&self.devices.join(&self.below).join("cgroup.procs"), &pid.to_string())
     }
 
     pub fn group(&self, name: &str) -> Result<ContainerCgroupV1, CgroupError> {

@@ -8,6 +8,7 @@ use super::disk::BlockDevice;
 use super::swap::{self, MemoryController};
 use super::tree::{self, ControlFile, ControlPath};
 use super::{Capacity, CgroupError, delegation, devices};
+use crate::kernel::optional::if_it_works;
 use crate::spec::{ContainerLimits, IoLimits};
 
 const PERIOD_US: u64 = 100_000;
@@ -19,7 +20,7 @@ pub struct NodeCgroupV2 {
     dir: PathBuf,
     /// The node's directory, relative to `base`.
     below: String,
-    /// Device filter for all containers, if the kernel accepts it.
+    /// Device filter for all containers. `None` only for the plain files of tests.
     devices: Option<devices::DeviceProgram>,
 }
 
@@ -44,10 +45,8 @@ impl NodeCgroupV2 {
     ) -> Result<Self, CgroupError> {
         let known = base.map(|below| root.join(below)).filter(|base| base.is_dir());
         let base = known.unwrap_or_else(|| delegation::base(root));
+        let devices = is_real(root).then(devices::DeviceProgram::load).transpose().map_err(CgroupError::LoadDevices)?;
         let dir = Self::create(root, &base, parent, capacity).inspect_err(|_| tree::undo(&base, parent))?;
-        let refused =
-            |error| tracing::warn!(%error, "containers have no device filter: the kernel refuses the BPF program");
-        let devices = is_real(root).then(|| devices::DeviceProgram::load().map_err(refused).ok()).flatten();
         Ok(Self { base, dir, below: parent.to_owned(), devices })
     }
 
@@ -193,9 +192,9 @@ impl ContainerCgroupV2 {
         self.memory_peak.as_ref()?.number().ok()
     }
 
-    pub fn reset_memory_peak(&self) {
-        // Linux before 6.12 refuses the write. The peak then includes earlier containers.
-        let _ = self.memory_peak.as_ref().map(|peak| peak.set("0"));
+    pub fn reset_memory_peak(&mut self) {
+        // A peak that includes earlier containers would be wrong, and may be that of another tenant.
+        self.memory_peak.take_if(|peak| if_it_works("resetting memory.peak", peak.set("0")).is_none());
     }
 
     pub fn memory_controller(&self) -> MemoryController {
@@ -208,14 +207,6 @@ impl ContainerCgroupV2 {
 
     pub fn oom_kills(&self) -> Result<u64, CgroupError> {
         self.memory_events.keyed("oom_kill")
-    }
-
-    /// Linux before 5.14 lacks the file. Callers also kill the processes one by one.
-    pub fn kill(&self) -> Result<(), CgroupError> {
-        match tree::write(&self.dir.join("cgroup.kill"), "1") {
-            Err(CgroupError::Read { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => Ok(()),
-            other => other,
-        }
     }
 
     pub fn pids(&self) -> Result<Vec<u32>, CgroupError> {

@@ -124,15 +124,14 @@ impl LaunchInProgress<'_> {
         Ok((open(OFlags::RDWR | OFlags::NONBLOCK)?, open(OFlags::WRONLY)?))
     }
 
-    /// Clones the slot's sysfs. Before Linux 6.15 only attached mounts can be cloned, so there a new one is mounted in the slot's network.
+    /// Clones the slot's sysfs, or mounts a new one in the slot's network where a detached mount cannot be cloned.
     fn make_sys(&mut self) -> io::Result<()> {
-        let sys = match mount::clone_mount(self.fds.sys.as_fd(), c"") {
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-                namespace::run_in_network(self.context.network.as_fd(), self.fds.network.as_fd(), mount::sysfs)?
+        let sys = match self.request.layer_mode {
+            LayerMode::Detached => mount::clone_mount(self.fds.sys.as_fd(), c"")?,
+            LayerMode::Attached => {
+                namespace::run_in_network(self.context.network.as_fd(), self.fds.network.as_fd(), mount::sysfs)??
             }
-            other => other,
         };
-        let sys = sys?;
         if !self.has(Protection::ReadOnlyPaths) {
             mount::make_writable(sys.as_fd())?;
         }

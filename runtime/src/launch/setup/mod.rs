@@ -90,6 +90,7 @@ pub fn launch(
         present: context.present.clone(),
         visible_controllers: context.visible_controllers.clone(),
         has_ipv6: context.has_ipv6,
+        can_expose_outputs: context.can_expose_outputs,
         max_open_files: context.max_open_files,
         bare: context.bare,
     };

@@ -74,7 +74,7 @@ fn write_sysctls(
         .map_err(|error| failure("enter the container's namespaces to set sysctls".to_owned(), &error.into()))?;
     sysctls.iter().try_for_each(|(name, value)| {
         let written = match write_sysctl(name, value, proc) {
-            // From Linux 6.5 on, the settings of an IPC namespace belong to the container's root.
+            // Newer kernels, also later releases of 6.1, give the settings of an IPC namespace to the container's root.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 namespace::as_user(root_id, || write_sysctl(name, value, proc)).flatten()
             }

@@ -377,7 +377,7 @@ fn the_kernels_features_are_probed() {
     let missing: Vec<_> = table.iter().filter(|row| row.required && row.found.is_err()).collect();
     assert!(missing.is_empty(), "{missing:?}");
     assert!(table.iter().all(|row| !row.without.is_empty() && !row.needed_for.is_empty()));
-    assert!(table.iter().all(|row| row.required != row.mend.is_empty()), "required features have advice");
+    assert!(table.iter().all(|row| !row.required || !row.mend.is_empty()), "required features have advice");
     let names: BTreeSet<&str> = table.iter().map(|row| row.feature.as_str()).collect();
     assert_eq!(names.len(), table.len(), "each once");
     let tried = fs::read_dir("/sys/fs/cgroup").expect("cgroups").map(|entry| entry.expect("an entry").file_name());

@@ -169,6 +169,24 @@ const START: [(Actor, i64, &str); 9] = [
     (Actor::Runtime, libc::SYS_fcntl, "std's own check that a descriptor is open"),
 ];
 
+/// Calls of the probes of optional features. After their failure the runtime uses the fallback.
+const PROBES: [i64; 14] = [
+    libc::SYS_clone3,
+    libc::SYS_write,
+    libc::SYS_fsopen,
+    libc::SYS_fsconfig,
+    libc::SYS_fsmount,
+    libc::SYS_open_tree,
+    libc::SYS_mount_setattr,
+    libc::SYS_mkdirat,
+    libc::SYS_mknodat,
+    libc::SYS_symlinkat,
+    libc::SYS_fchmodat,
+    libc::SYS_fsetxattr,
+    libc::SYS_utimensat,
+    libc::SYS_newfstatat,
+];
+
 #[test]
 fn system_calls_of_a_start_are_refused_and_no_container_is_lost() {
     let node = support::test_node();
@@ -188,6 +206,9 @@ fn system_calls_of_a_start_are_refused_and_no_container_is_lost() {
     assert_eq!(entries.tried.must("adopt"), alive);
     entries.tried.must("end one");
     assert!(entries.lost.is_empty(), "the kernel's error number is lost: {:#?}", entries.lost);
-    entries.tried.check(&START, &["launcher", "cgroup"]);
+    let probes = PROBES.map(|call| (Actor::Runtime, call, "the fallback is used"));
+    // Outside the probes, the same calls must still cause errors.
+    let steps = ["launcher", "cgroup", "create /sys", "shift the owners of the device layer", "start a thread"];
+    entries.tried.check(&[&START[..], &probes].concat(), &steps);
     entries.tried.end();
 }
