@@ -14,6 +14,7 @@ pub mod optional;
 pub mod pages;
 pub mod process;
 pub mod seccomp;
+pub mod selinux;
 pub mod sk_lookup;
 pub mod swap;
 pub mod sys;

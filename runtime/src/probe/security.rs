@@ -1,8 +1,8 @@
 //! What security modules change or forbid.
 
 use super::{Feature, Probed, Row, optional, yes};
-use crate::kernel::apparmor;
 use crate::kernel::namespace::on_own_thread;
+use crate::kernel::{apparmor, selinux};
 use crate::launch::{try_covering_own_fds, unshare_mounts};
 
 const SELINUX_REMEDY: &str = "SELinux is enforcing, and has probably denied this: `ausearch -m avc` or `dmesg` shows the denial, and `audit2allow` makes a rule from it";
@@ -37,7 +37,6 @@ fn outputs_of_process_1() -> Probed {
 
 /// Replaces the remedy if SELinux is the likely cause. The check runs as root, which file permissions do not stop.
 pub fn with_selinux_named(feature: Feature) -> Feature {
-    let is_denied = feature.found.as_ref().is_err_and(|cause| cause.contains(&format!("(os error {})", libc::EACCES)));
-    let is_enforcing = || std::fs::read("/sys/fs/selinux/enforce").is_ok_and(|state| state.starts_with(b"1"));
-    if is_denied && is_enforcing() { Feature { mend: SELINUX_REMEDY.to_owned(), ..feature } } else { feature }
+    let is_denied = feature.found.as_ref().is_err_and(|cause| cause.contains("Permission denied"));
+    if is_denied && selinux::is_enforcing() { Feature { mend: SELINUX_REMEDY.to_owned(), ..feature } } else { feature }
 }

@@ -9,6 +9,8 @@ use std::process::Command;
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::kernel::namespace::on_own_thread;
+use crate::kernel::optional::if_it_works;
+use crate::kernel::selinux;
 
 /// The end of a program's output names the cause.
 const MAX_MESSAGE_LINES: usize = 4;
@@ -47,8 +49,10 @@ pub(super) fn run(name: &str, arguments: &[&str], path: &Path, locked: &File) ->
     command.args(arguments).arg(path).env("LC_ALL", "C").env("E2FSCK_CONFIG", config_path);
     command.stdin(locked.try_clone()?);
     let output = on_own_thread("e2fsprogs", || {
-        // Keeps SELinux from moving the program into the domain for disk tools, which may not open the files of volumes.
-        rustix::thread::set_no_new_privs(true)?;
+        // SELinux would move the program into the domain for disk tools, which may not open the files of volumes.
+        if selinux::is_enforcing() {
+            if_it_works("keeping the SELinux domain", selinux::keep_domain_for_programs());
+        }
         command.output()
     });
     let output = output.map_err(|error| io::Error::other(format!("cannot run {name}: {error}")))?;

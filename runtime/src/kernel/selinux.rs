@@ -1,0 +1,12 @@
+//! What the runtime knows of SELinux. It has no policy of its own, and runs in the domain that the host gives it.
+
+use std::{fs, io};
+
+pub fn is_enforcing() -> bool {
+    fs::read("/sys/fs/selinux/enforce").is_ok_and(|state| state.starts_with(b"1"))
+}
+
+/// Makes the programs that the calling thread starts run in its own domain, whatever the policy says for their files.
+pub fn keep_domain_for_programs() -> io::Result<()> {
+    fs::write("/proc/thread-self/attr/exec", fs::read("/proc/thread-self/attr/current")?)
+}
