@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// `simulations/vm/kernel` unpacks Debian's cloud kernel here. Installing the package would add it to this machine's boot
-/// loader.
-const OWN: &str = "/var/cache/bellows/vm/boot";
+/// `simulations/vm/kernel` unpacks Debian's cloud kernels below this folder. Installing a package would add it to this
+/// machine's boot loader.
+const OWN: &str = "/var/cache/bellows/vm";
 
 /// `simulations/vm/arm64` unpacks Debian's kernel, libraries and tools for Arm here.
 pub(crate) const ARM_ROOT: &str = "/var/cache/bellows/vm/arm64";
@@ -13,12 +13,38 @@ pub(crate) const ARM_ROOT: &str = "/var/cache/bellows/vm/arm64";
 /// Environment variable that names a kernel image.
 const VARIABLE: &str = "BELLOWS_VM_KERNEL";
 
+/// The kernels that Bellows is tested on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GuestKernel {
+    /// That of Debian 12, and the oldest that Bellows supports.
+    Linux6_1,
+    /// That of Debian 13.
+    Linux6_12,
+    /// That of Debian unstable.
+    Newest,
+}
+
+impl GuestKernel {
+    /// Returns the argument of `simulations/vm/kernel`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Linux6_1 => "6.1",
+            Self::Linux6_12 => "6.12",
+            Self::Newest => "newest",
+        }
+    }
+
+    pub fn image(self) -> Result<PathBuf, Missing> {
+        newest(&Path::new(OWN).join(self.name()).join("boot")).ok_or(Missing::Kernel(self))
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Missing {
-    #[error(
-        "install qemu-system-x86 and linux-image-cloud-amd64 (`simulations/vm/kernel` fetches the latter without installing it)"
-    )]
-    Packages,
+    #[error("install qemu-system-x86")]
+    Qemu,
+    #[error("run `simulations/vm/kernel {}`, which fetches a kernel without installing it", .0.name())]
+    Kernel(GuestKernel),
     #[error("install busybox-static")]
     Busybox,
     #[error("virtual machines are supported on x86-64 only")]
@@ -31,7 +57,7 @@ pub fn qemu() -> Result<PathBuf, Missing> {
     if !cfg!(target_arch = "x86_64") {
         return Err(Missing::Architecture);
     }
-    program("qemu-system-x86_64").ok_or(Missing::Packages)
+    program("qemu-system-x86_64").ok_or(Missing::Qemu)
 }
 
 /// Returns qemu and the kernel for an Arm machine.
@@ -51,12 +77,12 @@ fn program(name: &str) -> Option<PathBuf> {
     path.split(':').map(|folder| Path::new(folder).join(name)).find(|program| program.is_file())
 }
 
-/// Returns the kernel image named by `BELLOWS_VM_KERNEL`, or the newest cloud kernel that is installed or was fetched.
+/// Returns the kernel image named by `BELLOWS_VM_KERNEL`, or a cloud kernel that is installed or was fetched.
 pub fn kernel() -> Result<PathBuf, Missing> {
     if let Some(named) = std::env::var_os(VARIABLE).map(PathBuf::from).filter(|path| path.is_file()) {
         return Ok(named);
     }
-    ["/boot", OWN].into_iter().find_map(|folder| newest(Path::new(folder))).ok_or(Missing::Packages)
+    newest(Path::new("/boot")).map_or_else(|| GuestKernel::Linux6_12.image(), Ok)
 }
 
 /// Sorting by name works while version numbers have the same number of digits.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::find::{ARM_ROOT, for_arm};
 use crate::{
-    Acceleration, ConsoleOutput, Error, Hardware, Initramfs, Machine, Missing, arm_program, kernel, modules, qemu,
+    Acceleration, ConsoleOutput, Error, GuestKernel, Hardware, Initramfs, Machine, Missing, arm_program, modules, qemu,
 };
 
 /// Modules that containers need, unless they are built in. `brd` is the disk in memory.
@@ -89,8 +89,8 @@ pub enum PackError {
 }
 
 impl Guest {
-    pub fn new() -> Result<Self, PackError> {
-        Self::with_busybox(Hardware::X86, (qemu()?, kernel()?), &busybox().ok_or(Missing::Busybox)?)
+    pub fn new(kernel: GuestKernel) -> Result<Self, PackError> {
+        Self::with_busybox(Hardware::X86, (qemu()?, kernel.image()?), &busybox().ok_or(Missing::Busybox)?)
     }
 
     /// Returns an Arm guest. It has all libraries of its Debian packages, because `ldd` cannot read its programs.
@@ -142,7 +142,7 @@ impl Guest {
     }
 
     fn with_modules(mut self) -> Result<Self, PackError> {
-        let folder = modules_of(&self.kernel).ok_or(Missing::Packages)?;
+        let folder = modules_of(&self.kernel);
         let found = |wanted: &[&str]| modules::in_order(&folder, wanted).map_err(unreadable(&folder));
         let order = found(&MODULES)?;
         let names: String = order.iter().map(|(name, _)| format!("{name}\n")).collect();
@@ -208,10 +208,9 @@ fn relative(path: &Path) -> String {
 }
 
 /// Returns `X/lib/modules/VERSION` for `X/boot/vmlinuz-VERSION`.
-fn modules_of(kernel: &Path) -> Option<PathBuf> {
-    let version = kernel.file_name()?.to_str()?.strip_prefix("vmlinuz-")?;
-    let folder = kernel.parent()?.parent()?.join("lib/modules").join(version);
-    folder.is_dir().then_some(folder)
+fn modules_of(kernel: &Path) -> PathBuf {
+    let name = kernel.file_name().unwrap_or_default().to_string_lossy();
+    kernel.with_file_name("../lib/modules").join(name.trim_start_matches("vmlinuz-"))
 }
 
 /// Returns a static busybox.

@@ -15,7 +15,7 @@ mod initramfs;
 mod machine;
 mod modules;
 
-pub use find::{Missing, arm_program, kernel, qemu};
+pub use find::{GuestKernel, Missing, arm_program, kernel, qemu};
 pub use guest::{Guest, GuestRun, PackError};
 pub use initramfs::Initramfs;
 pub use machine::{Acceleration, ConsoleOutput, Error, Hardware, Machine};

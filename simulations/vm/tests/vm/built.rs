@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bellows_testkit::needs;
-use bellows_vm::{Guest, PackError};
+use bellows_vm::{Guest, GuestKernel, PackError};
 use serde_json::Value;
 
 /// Cargo sets variables with these prefixes for a test. Build scripts depend on them, so a second cargo would compile everything again.
@@ -91,8 +91,8 @@ fn executable(message: Value) -> Option<BuiltExecutable> {
     })
 }
 
-pub fn guest() -> Guest {
-    packed(Guest::new())
+pub fn guest(kernel: GuestKernel) -> Guest {
+    packed(Guest::new(kernel))
 }
 
 /// Ignores the test when qemu, the kernel or busybox is missing.

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use crate::built::{BuiltPackage, guest, packed};
 use bellows_testkit::needs;
-use bellows_vm::Guest;
+use bellows_vm::{Guest, GuestKernel};
 
 const LIMIT: Duration = Duration::from_secs(1200);
 
 const PROGRAMS: [&str; 2] = ["podman", "conmon"];
+const VOLUME_TOOLS: [&str; 3] = ["mkfs.ext4", "e2fsck", "resize2fs"];
 
 /// podman calls its runtime without the word `oci`.
 const RUNTIME: &str = "#!/bin/sh\nexec BELLOWS oci \"$@\"\n";
@@ -59,30 +60,48 @@ const EXPECTED: [&str; 9] = [
     "left: 0",
 ];
 
+/// `/var/lib` is on the disk in memory, because images need a file system that supports id-mapped mounts.
+const PREPARE: &str = "mkdir -p /tmp/lib && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN\n";
+
 /// Has one node, because three of an unoptimised build overload an emulated CPU.
-///
-/// Expects six replicas with two processes each. `/var/lib` is on the disk in
-/// memory, because images need a file system that supports id-mapped mounts. After SIGTERM nothing may be left.
-const CLUSTER: &str = "
-mkdir -p /tmp/lib && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN
-bellows agent --check
-bellows dev --demo --nodes 1 > /tmp/log 2>&1 &
-until bellows replicas demo > /dev/null 2>&1; do kill -0 $! || break; usleep 200000; done
-printf 'name: fixed\\nimage: demo\\nreplicas: 6\\nresources: {cpu: 100m, memory: 64Mi}\\n' > /tmp/fixed.yaml
-bellows apply -f /tmp/fixed.yaml --wait && bellows replicas fixed
-find /sys/fs/cgroup -path '*bellows-*/s*/cgroup.procs' -exec cat {} + | awk 'END { if (NR >= 12) print \"all are in groups\" }'
-bellows scale fixed 1 --wait && echo scaled
+const START_DEMO: &str = "
+bellows dev --demo --nodes 1 -o json > /tmp/log 2>&1 &
+until grep -q '\"ready\"' /tmp/log; do kill -0 $! || break; usleep 200000; done
+";
+
+/// After SIGINT nothing may be left.
+const STOP: &str = "
 kill -INT $! && wait $!; echo \"ended with $?\"; tail -5 /tmp/log
 for look in $(seq 50); do ls /sys/class/net | grep -q ^bw || break; usleep 100000; done
 echo \"left: $(ls -d /sys/fs/cgroup/bellows-* 2>/dev/null | grep -c .) cgroups, $(ls /sys/class/net | grep -c ^bw) links\"
 ";
+const STOPPED: [&str; 2] = ["ended with 0", "left: 0 cgroups, 0 links"];
+
+/// `apparmor_parser` needs securityfs. The demo's image is left out, because loading it takes most of the time.
+const MAIN_JOB: &str = "
+mount -t securityfs securityfs /sys/kernel/security
+echo \"booted: $(uname -r | cut -d. -f1,2)\"
+bellows dev --nodes 1 -o json > /tmp/log 2>&1 &
+until grep -q '\"ready\"' /tmp/log; do kill -0 $! || break; usleep 200000; done
+sh /main-job; echo \"main job: $?\"
+";
+
+/// The first request has the image unpacked, which can outlast its timeout in an emulator. The burst then wakes the demo from zero.
+/// At last six replicas run, with two processes each.
+const DEMO: &str = r#"
+bellows agent --check > /tmp/out; echo "check: $?"; grep ' no: ' /tmp/out
+for attempt in 1 2 3 4 5; do wget -q -O /dev/null http://127.0.0.1:8080/ && break; done
+for look in $(seq 120); do [ "$(bellows replicas demo -o json)" = [] ] && break; usleep 500000; done
+echo "at first: $(bellows replicas demo -o json)"
+bellows demo-burst -o json > /tmp/burst; echo "burst: $?"; cat /tmp/burst
+sed 's/.*"replicas": *//' /tmp/burst | awk '$1 + 0 >= 3 { grew = 1 } END { print "grew: " grew ", at last: " $1 + 0 }'
+echo '{name: fixed, image: demo, replicas: 6, resources: {cpu: 100m, memory: 64Mi}}' | bellows apply -f - --wait
+find /sys/fs/cgroup -path '*bellows-*/s*/cgroup.procs' -exec cat {} + | awk 'END { if (NR >= 12) print "all are in groups" }'
+bellows scale fixed 1 --wait && echo scaled
+"#;
 
 /// Wakes a replica of each mode twice. Both must be the replicas that were started at first.
 const STANDBY: &str = "
-mkdir -p /tmp/lib && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN
-dd if=/dev/zero of=/tmp/swap bs=1M count=64 && mkswap /tmp/swap && swapon /tmp/swap
-bellows dev --demo --nodes 1 > /tmp/log 2>&1 &
-until bellows replicas demo > /dev/null 2>&1; do kill -0 $! || break; usleep 200000; done
 await() { for look in $(seq 30); do bellows $1 $mode | grep -q \"$2\" && return; usleep 200000; done; bellows explain $mode; tail /tmp/log; exit 1; }
 for mode in running frozen; do
   policy=\"{min: 0, max: 1, standby: 1, standby_mode: $mode, warm_up: {path: /}, idle_grace: 2s, concurrency: {target: 4}}\"
@@ -96,15 +115,16 @@ for mode in running frozen; do
   [ \"$(bellows replicas $mode | awk 'NR > 1 { print $1 }')\" = \"$first\" ] && echo \"$mode was kept\"
 done
 cat $(find /sys/fs/cgroup -path '*bellows-*/s*/memory.swap.current') | awk '$1 > 0 { n++ } END { print n \" use swap\" }'
-kill -INT $! && wait $!; echo \"ended with $?\"; tail -5 /tmp/log
 ";
+const ADD_SWAP: &str = "dd if=/dev/zero of=/tmp/swap bs=1M count=64 && mkswap /tmp/swap && swapon /tmp/swap\n";
 
 /// The guest has no `modprobe`, so a module stays missing. `step` prints the exit code and the missing features.
 const MISSING_MODULES: &str = "
-mkdir -p /tmp/lib /run/systemd/system && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN
+mkdir -p /run/systemd/system
 step() { bellows agent --check > /tmp/out 2>&1; echo \"$1: $?\"; grep ' no: ' /tmp/out | sed \"s/  .*//; s/^/$1 lacks /\"; grep -v '  ' /tmp/out; }
 rmmod nft_masq loop && step optional
-insmod /lib/m/nft_masq.ko && insmod /lib/m/loop.ko && step all
+insmod /lib/m/nft_masq.ko && rmmod nf_conntrack_netlink && step netlink
+insmod /lib/m/nf_conntrack_netlink.ko && insmod /lib/m/loop.ko && step all
 echo \"proven: $(grep -cE '^(starting a|redirecting|connection tracking|ext4 on|reclaiming).*  yes  ' /tmp/out)\"
 rmmod overlay && step required
 bellows install agent --controller 127.0.0.1:7400 --token t 2>&1 | grep -o -e 'nothing was installed' -e 'modprobe overlay'
@@ -113,14 +133,11 @@ echo \"left: $(find /var/lib /etc /usr/local /sys/fs -name '*bellows*' | grep -c
 
 #[test(slow)]
 fn the_check_names_the_modules_that_a_kernel_lacks() {
-    let bellows = bellows();
-    let folder = bellows.parent().unwrap_or(Path::new("/")).display().to_string();
-    let mut programs = ["mkfs.ext4", "e2fsck", "resize2fs"].map(needs::program).into_iter().chain([bellows]);
-    let guest = packed(programs.try_fold(guest(), |guest, path| guest.program(&path)));
     let lines = [
         "optional: 0",
         "optional lacks connection tracking and NAT",
         "optional lacks ext4 on loop devices",
+        "netlink lacks connection tracking and NAT",
         "all: 0",
         "proven: 5",
         "required: 1",
@@ -128,24 +145,36 @@ fn the_check_names_the_modules_that_a_kernel_lacks() {
         "modprobe overlay",
         "left: 0 files, 0 loop devices",
     ];
-    expect(guest, &MISSING_MODULES.replace("BIN", &folder), &lines);
+    expect_of_bellows(guest(GuestKernel::Linux6_12), &VOLUME_TOOLS, MISSING_MODULES, &lines);
 }
 
-#[test(slow)]
-fn standby_works_with_cgroup_v2() {
+pub fn the_main_job_is_done(kernel: GuestKernel) {
+    let script =
+        std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("main-job")).expect("it is in the repository");
+    let guest = guest(kernel).file(Path::new("/main-job"), 0o755, &script);
+    let booted = format!("booted: {}", kernel.name());
+    let mut lines = [&["AppArmor confines the host's program", "main job: 0"][..], &STOPPED].concat();
+    lines.extend((kernel != GuestKernel::Newest).then_some(booted.as_str()));
+    expect_of_bellows(guest, &[&VOLUME_TOOLS[..], &["apparmor_parser"]].concat(), &[MAIN_JOB, STOP].concat(), &lines);
+}
+
+pub fn the_demo_wakes_grows_and_shrinks(kernel: GuestKernel) {
+    let lines = ["check: 0", "at first: []", "burst: 0", "grew: 1, at last: 0", "all are in groups", "scaled"];
+    expect_of_bellows(guest(kernel), &[], &[START_DEMO, DEMO, STOP].concat(), &[&lines[..], &STOPPED].concat());
+}
+
+pub fn standby_works(kernel: GuestKernel) {
     let lines = ["running answers 2", "running was kept", "frozen answers 2", "frozen was kept", "2 use swap"];
-    expect_of_cluster(STANDBY, &lines);
+    expect_of_bellows(guest(kernel), &[], &[ADD_SWAP, START_DEMO, STANDBY, STOP].concat(), &lines);
 }
 
-fn expect_of_cluster(script: &str, lines: &[&str]) {
+/// Runs a script that finds `bellows` and the `tools` in its `PATH`.
+fn expect_of_bellows(guest: Guest, tools: &[&str], script: &str, lines: &[&str]) {
     let bellows = bellows();
     let folder = bellows.parent().unwrap_or(Path::new("/")).display().to_string();
-    expect(packed(guest().program(&bellows)), &script.replace("BIN", &folder), lines);
-}
-
-#[test(slow)]
-fn a_cluster_works_with_cgroup_v2() {
-    expect_of_cluster(CLUSTER, &["all are in groups", "scaled", "ended with 0", "left: 0 cgroups, 0 links"]);
+    let mut programs = tools.iter().map(|name| needs::program(name)).chain([bellows]);
+    let guest = packed(programs.try_fold(guest, |guest, path| guest.program(&path)));
+    expect(guest, &(PREPARE.replace("BIN", &folder) + script), lines);
 }
 
 #[test(slow)]
@@ -153,17 +182,17 @@ fn podman_works_over_bellows() {
     let bellows = bellows();
     let runtime = RUNTIME.replace("BELLOWS", &bellows.display().to_string());
     let file = |guest: Guest, path: &str, mode, text: &str| guest.file(Path::new(path), mode, text.as_bytes());
-    let guest = file(guest(), "/usr/local/bin/bellows-oci", 0o755, &runtime);
+    let guest = file(guest(GuestKernel::Linux6_1), "/usr/local/bin/bellows-oci", 0o755, &runtime);
     let guest = file(guest, "/etc/containers/containers.conf", 0o644, CONTAINERS);
     let guest = file(guest, "/etc/containers/storage.conf", 0o644, STORAGE);
     let mut programs = PROGRAMS.map(needs::program).into_iter().chain([bellows]);
     expect(packed(programs.try_fold(guest, |guest, path| guest.program(&path))), SCRIPT, &EXPECTED);
 }
 
-#[test(slow)]
-fn the_validation_cases_hold_over_cgroup_v2() {
+pub fn the_oci_validation_cases_hold(kernel: GuestKernel) {
     let package = BuiltPackage::of("bellows");
-    let guest = packed([package.test("oci"), package.program("bellows")].into_iter().try_fold(guest(), Guest::program));
+    let guest =
+        packed([package.test("oci"), package.program("bellows")].into_iter().try_fold(guest(kernel), Guest::program));
     let cases = package.test("oci").display();
     expect(guest, &format!("{cases} --test-threads=1 --color=never 2>&1\necho \"cases: $?\"\n"), &["cases: 0"]);
 }

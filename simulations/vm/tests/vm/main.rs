@@ -7,6 +7,8 @@ mod arm;
 mod boot;
 mod built;
 mod executable;
+mod kernels;
+mod package;
 mod suites;
 
 bellows_testkit::main!();

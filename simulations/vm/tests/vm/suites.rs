@@ -1,4 +1,4 @@
-//! Runs the runtime's tests with Debian 12's kernel and cgroup v2 only, in an emulated machine: on x86-64 and on Arm.
+//! Runs the runtime's tests with Debian's kernels and cgroup v2 only, in an emulated machine: on x86-64 and on Arm.
 //!
 //! To add a module of `runtime/tests/runtime`, add its name to [`SHORT_SUITES`] or [`LONG_SUITES`]. The tests see the
 //! variable [`INSIDE`]: it permits tests that could harm their machine, and extends timeouts, because system calls take
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::built::{BuiltPackage, guest, packed};
 use bellows_testkit::needs;
-use bellows_vm::{Guest, GuestRun, arm_program};
+use bellows_vm::{Guest, GuestKernel, GuestRun, arm_program};
 
 /// Integration tests of `bellows-runtime` about cgroups and restarts. They run with every change, because users have
 /// cgroup v2 and older kernels.
@@ -17,8 +17,8 @@ const SHORT_SUITES: [&str; 6] = ["hierarchy", "limits", "oom_scores", "settings"
 
 const LONG_SUITES: [&str; 6] = ["stacks", "firewall", "shortages", "execute", "containers", "escape"];
 
-/// The others that run on Arm. `faults` reads the registers of x86-64, and the rest need files or programs of this machine.
-const FURTHER_ARM_SUITES: [&str; 4] = ["adoption", "signals", "reproducible", "volume_hosts"];
+/// The others that run in a guest. `faults` reads the registers of x86-64, and the rest need files or programs of this machine.
+const FURTHER_SUITES: [&str; 4] = ["adoption", "signals", "reproducible", "volume_hosts"];
 
 const INSIDE: &str = "BELLOWS_IN_VM=1";
 
@@ -33,22 +33,21 @@ const EXT4_TEMPORARY_FOLDER: &str = "export TMPDIR=/tmp/ext4
 mkdir $TMPDIR && truncate -s 2G /tmp/disk && mkfs.ext4 -q /tmp/disk && mount -o loop /tmp/disk $TMPDIR
 ";
 
-#[test]
-fn the_tests_of_cgroups_pass_with_cgroup_v2_on_an_older_kernel() {
-    let console = run_suites("", &SHORT_SUITES);
+pub fn the_tests_of_cgroups_pass(kernel: GuestKernel) {
+    let console = run_suites(kernel, "", &SHORT_SUITES);
     assert_eq!(console.matches(" 0 ignored;").count(), SHORT_SUITES.len(), "every test runs in the guest");
 }
 
-#[test(slow)]
-fn the_other_tests_of_the_runtime_pass_with_cgroup_v2_on_an_older_kernel() {
-    run_suites("", &LONG_SUITES);
+pub fn the_long_suites_pass(kernel: GuestKernel) {
+    run_suites(kernel, "", &LONG_SUITES);
 }
 
 /// The guest's root has `CAP_SYS_RESOURCE`, which a mounted volume needs to grow. The root of a container may lack it.
-#[test(slow)]
-fn volumes_grow_while_they_are_mounted() {
-    let console = run_suites(EXT4_TEMPORARY_FOLDER, &["volume_files"]);
-    assert!(console.contains(" 0 ignored;"), "every test runs in the guest");
+pub fn volumes_signals_and_the_check_work(kernel: GuestKernel) {
+    let names = [&FURTHER_SUITES[..], &["check", "roots", "volume_files"]].concat();
+    let console = run_suites(kernel, EXT4_TEMPORARY_FOLDER, &names);
+    let last = console.rsplit("test result:").next().unwrap_or_default();
+    assert!(last.contains(" 0 ignored;"), "every test of volumes runs in the guest");
 }
 
 #[test(slow)]
@@ -64,11 +63,11 @@ fn the_other_tests_of_the_runtime_pass_on_arm() {
 
 #[test(slow)]
 fn volumes_and_signals_work_on_arm() {
-    run_on_arm(EXT4_TEMPORARY_FOLDER, &[&FURTHER_ARM_SUITES[..], &["volume_files"]].concat());
+    run_on_arm(EXT4_TEMPORARY_FOLDER, &[&FURTHER_SUITES[..], &["volume_files"]].concat());
 }
 
-fn run_suites(preparation: &str, names: &[&str]) -> String {
-    run_in(guest(), &TOOLS.map(needs::program), &BuiltPackage::of("bellows-runtime"), preparation, names)
+fn run_suites(kernel: GuestKernel, preparation: &str, names: &[&str]) -> String {
+    run_in(guest(kernel), &TOOLS.map(needs::program), &BuiltPackage::of("bellows-runtime"), preparation, names)
 }
 
 fn run_on_arm(preparation: &str, names: &[&str]) -> String {
@@ -105,7 +104,7 @@ fn script(tests: &Path, suites: &[&str]) -> String {
 /// Proves that the exit code of the script is reported.
 #[test]
 fn a_script_that_fails_is_told_by_its_code_and_finds_what_a_container_needs() {
-    let guest = guest();
+    let guest = guest(GuestKernel::Linux6_12);
     let script = "cat /proc/filesystems | tr '\\n' ' '; grep -c ' /tmp ext4 ' /proc/mounts; cat /sys/fs/cgroup/cgroup.controllers
         lsmod | grep -c -E '^(overlay|veth|nf_tables|tcp_diag) '; ls /sys/class/net; exit 7";
     let ran: GuestRun = guest.run(script, LIMIT).unwrap_or_else(|error| panic!("{error}"));
