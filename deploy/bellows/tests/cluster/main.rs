@@ -26,6 +26,7 @@ mod exec;
 mod explain;
 mod failed_parts;
 mod failures;
+mod fallbacks;
 mod guides;
 mod health;
 mod ingress;
