@@ -25,13 +25,17 @@ done < /lib/m/order
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
 # Images need a file system that supports id-mapped mounts, which the initramfs does not.
 insmod /lib/m/brd.ko rd_nr=1 rd_size=1048576
+# busybox makes only ext2, which cannot reserve space, and turns the direct writes of a loop device into buffered ones.
+if [ -e /usr/sbin/mkfs.ext4 ]; then format='/usr/sbin/mkfs.ext4 -q'; else format=mke2fs; fi
 # Programs keep their paths from the host, which may be below /tmp.
-mke2fs /dev/ram0 > /dev/null && mount -t ext4 /dev/ram0 /mnt && cp -a /tmp/. /mnt && mount -o move /mnt /tmp && chmod 1777 /tmp || echo "no disk in memory"
+$format /dev/ram0 > /dev/null && mount -t ext4 /dev/ram0 /mnt && cp -a /tmp/. /mnt && mount -o move /mnt /tmp && chmod 1777 /tmp || echo "no disk in memory"
 ip link set lo up
 # Packets to containers have this source address.
 ip addr add 192.0.2.1/24 dev dummy0
 ip link set dummy0 up
 hostname guest
+# The emulated CPU has no source of randomness. A read makes the kernel collect some; a program that only polls would wait for ever.
+head -c 1 /dev/random > /dev/null
 # Debian's kernel blocks perf_event_open, but the tests check what the runtime blocks.
 echo 1 > /proc/sys/kernel/perf_event_paranoid
 sh /run/script < /dev/null

@@ -63,11 +63,14 @@ const EXPECTED: [&str; 9] = [
 /// `/var/lib` is on the disk in memory, because images need a file system that supports id-mapped mounts.
 const PREPARE: &str = "mkdir -p /tmp/lib && mount -o bind /tmp/lib /var/lib && export PATH=$PATH:BIN\n";
 
-/// Has one node, because three of an unoptimised build overload an emulated CPU.
-const START_DEMO: &str = "
-bellows dev --demo --nodes 1 -o json > /tmp/log 2>&1 &
-until grep -q '\"ready\"' /tmp/log; do kill -0 $! || break; usleep 200000; done
-";
+/// `start_cluster` has one node, because three of an unoptimised build overload an emulated CPU.
+const FUNCTIONS: &str = r#"
+start_cluster() {
+  bellows dev --nodes 1 -o json "$@" > /tmp/log 2>&1 &
+  for look in $(seq 600); do grep -q '"ready"' /tmp/log && return; kill -0 $! || break; usleep 300000; done
+  echo "the cluster is not ready"; cat /tmp/log; cd /proc/$!/task && tail */comm */stack; exit 1
+}
+"#;
 
 /// After SIGINT nothing may be left.
 const STOP: &str = "
@@ -81,14 +84,14 @@ const STOPPED: [&str; 2] = ["ended with 0", "left: 0 cgroups, 0 links"];
 const MAIN_JOB: &str = "
 mount -t securityfs securityfs /sys/kernel/security
 echo \"booted: $(uname -r | cut -d. -f1,2)\"
-bellows dev --nodes 1 -o json > /tmp/log 2>&1 &
-until grep -q '\"ready\"' /tmp/log; do kill -0 $! || break; usleep 200000; done
+start_cluster
 sh /main-job; echo \"main job: $?\"
 ";
 
 /// The first request has the image unpacked, which can outlast its timeout in an emulator. The burst then wakes the demo from zero.
 /// At last six replicas run, with two processes each.
 const DEMO: &str = r#"
+start_cluster --demo
 bellows agent --check > /tmp/out; echo "check: $?"; grep ' no: ' /tmp/out
 for attempt in 1 2 3 4 5; do wget -q -O /dev/null http://127.0.0.1:8080/ && break; done
 for look in $(seq 120); do [ "$(bellows replicas demo -o json)" = [] ] && break; usleep 500000; done
@@ -102,6 +105,8 @@ bellows scale fixed 1 --wait && echo scaled
 
 /// Wakes a replica of each mode twice. Both must be the replicas that were started at first.
 const STANDBY: &str = "
+dd if=/dev/zero of=/tmp/swap bs=1M count=64 && mkswap /tmp/swap && swapon /tmp/swap
+start_cluster --demo
 await() { for look in $(seq 30); do bellows $1 $mode | grep -q \"$2\" && return; usleep 200000; done; bellows explain $mode; tail /tmp/log; exit 1; }
 for mode in running frozen; do
   policy=\"{min: 0, max: 1, standby: 1, standby_mode: $mode, warm_up: {path: /}, idle_grace: 2s, concurrency: {target: 4}}\"
@@ -116,7 +121,6 @@ for mode in running frozen; do
 done
 cat $(find /sys/fs/cgroup -path '*bellows-*/s*/memory.swap.current') | awk '$1 > 0 { n++ } END { print n \" use swap\" }'
 ";
-const ADD_SWAP: &str = "dd if=/dev/zero of=/tmp/swap bs=1M count=64 && mkswap /tmp/swap && swapon /tmp/swap\n";
 
 /// The guest has no `modprobe`, so a module stays missing. `step` prints the exit code and the missing features.
 const MISSING_MODULES: &str = "
@@ -160,12 +164,12 @@ pub fn the_main_job_is_done(kernel: GuestKernel) {
 
 pub fn the_demo_wakes_grows_and_shrinks(kernel: GuestKernel) {
     let lines = ["check: 0", "at first: []", "burst: 0", "grew: 1, at last: 0", "all are in groups", "scaled"];
-    expect_of_bellows(guest(kernel), &[], &[START_DEMO, DEMO, STOP].concat(), &[&lines[..], &STOPPED].concat());
+    expect_of_bellows(guest(kernel), &[], &[DEMO, STOP].concat(), &[&lines[..], &STOPPED].concat());
 }
 
 pub fn standby_works(kernel: GuestKernel) {
     let lines = ["running answers 2", "running was kept", "frozen answers 2", "frozen was kept", "2 use swap"];
-    expect_of_bellows(guest(kernel), &[], &[ADD_SWAP, START_DEMO, STANDBY, STOP].concat(), &lines);
+    expect_of_bellows(guest(kernel), &[], &[STANDBY, STOP].concat(), &lines);
 }
 
 /// Runs a script that finds `bellows` and the `tools` in its `PATH`.
@@ -174,7 +178,7 @@ fn expect_of_bellows(guest: Guest, tools: &[&str], script: &str, lines: &[&str])
     let folder = bellows.parent().unwrap_or(Path::new("/")).display().to_string();
     let mut programs = tools.iter().map(|name| needs::program(name)).chain([bellows]);
     let guest = packed(programs.try_fold(guest, |guest, path| guest.program(&path)));
-    expect(guest, &(PREPARE.replace("BIN", &folder) + script), lines);
+    expect(guest, &(PREPARE.replace("BIN", &folder) + FUNCTIONS + script), lines);
 }
 
 #[test(slow)]

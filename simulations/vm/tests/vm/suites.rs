@@ -28,62 +28,56 @@ const LIMIT: Duration = Duration::from_secs(1800);
 /// Programs that the tests use.
 const TOOLS: [&str; 6] = ["nft", "ip", "mkfs.ext4", "e2fsck", "resize2fs", "debugfs"];
 
-/// The guest's `/tmp` is ext2, which cannot reserve space for a file.
-const EXT4_TEMPORARY_FOLDER: &str = "export TMPDIR=/tmp/ext4
-mkdir $TMPDIR && truncate -s 2G /tmp/disk && mkfs.ext4 -q /tmp/disk && mount -o loop /tmp/disk $TMPDIR
-";
-
 pub fn the_tests_of_cgroups_pass(kernel: GuestKernel) {
-    let console = run_suites(kernel, "", &SHORT_SUITES);
+    let console = run_suites(kernel, &SHORT_SUITES);
     assert_eq!(console.matches(" 0 ignored;").count(), SHORT_SUITES.len(), "every test runs in the guest");
 }
 
 pub fn the_long_suites_pass(kernel: GuestKernel) {
-    run_suites(kernel, "", &LONG_SUITES);
+    run_suites(kernel, &LONG_SUITES);
 }
 
 /// The guest's root has `CAP_SYS_RESOURCE`, which a mounted volume needs to grow. The root of a container may lack it.
 pub fn volumes_signals_and_the_check_work(kernel: GuestKernel) {
     let names = [&FURTHER_SUITES[..], &["check", "roots", "volume_files"]].concat();
-    let console = run_suites(kernel, EXT4_TEMPORARY_FOLDER, &names);
+    let console = run_suites(kernel, &names);
     let last = console.rsplit("test result:").next().unwrap_or_default();
     assert!(last.contains(" 0 ignored;"), "every test of volumes runs in the guest");
 }
 
 #[test(slow)]
 fn the_tests_of_cgroups_pass_on_arm() {
-    let console = run_on_arm("", &SHORT_SUITES);
+    let console = run_on_arm(&SHORT_SUITES);
     assert_eq!(console.matches(" 0 ignored;").count(), SHORT_SUITES.len(), "every test runs in the guest");
 }
 
 #[test(slow)]
 fn the_other_tests_of_the_runtime_pass_on_arm() {
-    run_on_arm("", &LONG_SUITES);
+    run_on_arm(&LONG_SUITES);
 }
 
 #[test(slow)]
 fn volumes_and_signals_work_on_arm() {
-    run_on_arm(EXT4_TEMPORARY_FOLDER, &[&FURTHER_SUITES[..], &["volume_files"]].concat());
+    run_on_arm(&[&FURTHER_SUITES[..], &["volume_files"]].concat());
 }
 
-fn run_suites(kernel: GuestKernel, preparation: &str, names: &[&str]) -> String {
-    run_in(guest(kernel), &TOOLS.map(needs::program), &BuiltPackage::of("bellows-runtime"), preparation, names)
+fn run_suites(kernel: GuestKernel, names: &[&str]) -> String {
+    run_in(guest(kernel), &TOOLS.map(needs::program), &BuiltPackage::of("bellows-runtime"), names)
 }
 
-fn run_on_arm(preparation: &str, names: &[&str]) -> String {
+fn run_on_arm(names: &[&str]) -> String {
     let runtime = BuiltPackage::for_arm("bellows-runtime");
     let tools = TOOLS.map(|name| arm_program(name).unwrap_or_else(|missing| needs::missing(missing)));
-    run_in(packed(Guest::arm()), &tools, &runtime, preparation, names)
+    run_in(packed(Guest::arm()), &tools, &runtime, names)
 }
 
-/// Runs a script, then these modules one after the other in one guest, and returns its console.
-fn run_in(guest: Guest, tools: &[PathBuf], runtime: &BuiltPackage, preparation: &str, names: &[&str]) -> String {
+/// Runs these modules one after the other in one guest, and returns its console.
+fn run_in(guest: Guest, tools: &[PathBuf], runtime: &BuiltPackage, names: &[&str]) -> String {
     let tests = runtime.test("runtime");
     let programs = [tests, runtime.program("bellows-launcher")].into_iter();
     let mut programs = programs.chain(tools.iter().map(PathBuf::as_path));
     let guest = packed(programs.try_fold(guest, Guest::program));
-    let ran =
-        guest.run(&(preparation.to_owned() + &script(tests, names)), LIMIT).unwrap_or_else(|error| panic!("{error}"));
+    let ran = guest.run(&script(tests, names), LIMIT).unwrap_or_else(|error| panic!("{error}"));
     let console = ran.printed.console.join("\n");
     println!("{console}");
     for name in names {
