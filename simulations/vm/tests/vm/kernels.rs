@@ -29,5 +29,6 @@ macro_rules! kernel {
 }
 
 kernel!(linux_6_1, GuestKernel::Linux6_1, main_job(slow), cgroups());
-kernel!(linux_6_12, GuestKernel::Linux6_12, main_job(), cgroups(slow));
+// A guest that gets only a part of a CPU exceeds the timeouts of its cluster.
+kernel!(linux_6_12, GuestKernel::Linux6_12, main_job(alone), cgroups(slow));
 kernel!(newest, GuestKernel::Newest, main_job(slow), cgroups(slow));
