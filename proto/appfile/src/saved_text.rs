@@ -1,17 +1,16 @@
 //! Reads text as editors and shells save it: with a byte order mark, in UTF-16, or with the line ends of Windows.
 
-/// Returns the text without a byte order mark. `None` for binary data and for other encodings.
+use encoding_rs::UTF_8;
+
+/// Returns the text without a byte order mark, which UTF-16 must have. `None` for binary data and for other encodings.
 pub fn decode(bytes: &[u8]) -> Option<String> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, []) = rest.as_chunks::<2>() else { return None };
-        char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect::<Result<String, _>>().ok()
-    };
-    let text = match bytes {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => str::from_utf8(rest).ok().map(str::to_owned),
-    };
-    text.filter(|text| !text.contains('\0'))
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    (!is_malformed && !text.contains('\0')).then(|| text.into_owned())
+}
+
+/// As [`decode`], but replaces invalid bytes. For formats such as PEM, whose comments may be in any encoding.
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    UTF_8.decode(bytes).0.into_owned()
 }
 
 /// Drops the line ends after a single line, which is a password. Longer texts, such as keys, need theirs.
@@ -53,6 +52,14 @@ mod tests {
             assert_eq!(decode(bytes).as_deref().map(secret_value), Some("a b"), "{bytes:?}");
         }
         assert_eq!(secret_value("first\nsecond\n"), "first\nsecond\n");
+    }
+
+    #[test]
+    fn invalid_bytes_are_refused() {
+        let invalid: [&[u8]; 5] = [b"caf\xE9", b"\xEF\xBB\xBF\xE9", b"\xFF\xFEa\0b", b"\xFF\xFE\0\xD8", b"a\0b\0"];
+        for bytes in invalid {
+            assert_eq!(decode(bytes), None, "{bytes:?}");
+        }
     }
 
     #[test]

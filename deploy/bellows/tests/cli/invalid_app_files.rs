@@ -33,7 +33,7 @@ fn invalid_files() -> Vec<(&'static str, Vec<u8>)> {
         ("a NUL", b"name: web\0\nimage: web\n".to_vec()),
         ("a bell in a name", b"name: \"we\\ab\"\nimage: web\n".to_vec()),
         ("not UTF-8", b"name: web\nimage: caf\xe9\n".to_vec()),
-        ("UTF-16", "name: web\n".encode_utf16().flat_map(u16::to_le_bytes).collect()),
+        ("UTF-16", "\u{feff}name: web\n".encode_utf16().flat_map(u16::to_le_bytes).collect()),
         ("an executable", b"\x7fELF\x02\x01\x01\0\0\0\xe8\xff".to_vec()),
         ("too large", vec![b'#'; (4 << 20) + 1]),
         ("nothing but a name", b"name: web\n".to_vec()),

@@ -68,9 +68,12 @@ fn encodings() {
     let text = "name: web\r\nimage: web\r\nenv: {A: é}\r\n";
     let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-    for bytes in
-        [text.as_bytes(), &little, &big, &[&[0xFF, 0xFE], &little[..]].concat(), &[&[0xFE, 0xFF], &big[..]].concat()]
-    {
+    for bytes in [
+        text.as_bytes(),
+        format!("\u{feff}{text}").as_bytes(),
+        &[&[0xFF, 0xFE], &little[..]].concat(),
+        &[&[0xFE, 0xFF], &big[..]].concat(),
+    ] {
         let outcome = apply(bytes);
         assert_eq!(outcome.code, 0, "{bytes:?}: {outcome:?}");
         assert!(
@@ -78,6 +81,9 @@ fn encodings() {
             "{:?}",
             mock.requests()
         );
+    }
+    for unmarked in [apply(&little), apply(&big)] {
+        assert!(unmarked.code == 2 && unmarked.err.contains("no byte order mark"), "{unmarked:?}");
     }
     let latin = apply(b"name: web\nimage: caf\xe9\n");
     assert_eq!(latin.code, 2, "{latin:?}");

@@ -65,6 +65,9 @@ impl TraceLayout {
         if let Some(log) = LogLayout::detect(sample, options)? {
             return Ok((Self::AccessLog(Box::new(log)), 0));
         }
+        if first.text.contains('\0') {
+            return Err(TraceProblem::new("is a binary file, or UTF-16 without a byte order mark", "save it as UTF-8"));
+        }
         if first.text.trim_start().starts_with(['{', '[']) && !first.text.contains(['\t', ';']) {
             return Err(unknown_json(first));
         }

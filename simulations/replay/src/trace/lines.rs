@@ -43,13 +43,7 @@ impl<'a> TraceLines<'a> {
         if let Some((_, what, advice)) = UNSUPPORTED.iter().find(|(magic, ..)| start.starts_with(magic)) {
             return Err(TraceProblem::new(format!("is {what}, not text"), *advice));
         }
-        // The decoder recognises UTF-16 by itself only after a byte order mark.
-        let encoding = match start[..] {
-            [1..=255, 0, 1..=255, 0] => Some(encoding_rs::UTF_16LE),
-            [0, 1..=255, 0, 1..=255] => Some(encoding_rs::UTF_16BE),
-            _ => None,
-        };
-        let text = DecodeReaderBytesBuilder::new().encoding(encoding).utf8_passthru(true).strip_bom(true).build(input);
+        let text = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input);
         Ok(Self { input: BufReader::new(Box::new(text)), number: 0, after_carriage_return: false })
     }
 

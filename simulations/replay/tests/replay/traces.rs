@@ -96,7 +96,6 @@ fn counts_are_the_same_in_every_spelling() {
     ];
     let encoded = [
         utf16(&format!("\u{feff}{}", COUNTS.replace(',', "\t"))),
-        utf16(COUNTS),
         [gzip(&COUNTS.as_bytes()[..20]), gzip(&COUNTS.as_bytes()[20..])].concat(),
     ];
     let expected = read(COUNTS, &TraceOptions::default());
@@ -196,6 +195,7 @@ fn bad_traces_get_line_reason_and_advice() {
         ("{\"status\": \"success\", \"data\": {}}\n", "t:1: is JSON", "jq"),
         ("{\"time\": 1, \"count\": 5}\n", "t:1: is JSON", "jq"),
         ("[[1774965900, 5], [1774965960, 7]]\n", "t:1: is JSON", "jq"),
+        ("1\0,\x002\0\n\0", "t: is a binary file, or UTF-16 without a byte order mark", "save it as UTF-8"),
         ("PK\x03\x04...", "t: is a spreadsheet or a ZIP archive", "save it as CSV"),
         (&cut_log, "t:2: \"10.0.0.1 - - [31/Mar\" has no time", "remove the line"),
         ("0,1e12\n60,1\n", "t: the replay would have at least 1000000000001 requests", "--scale 0.1"),

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use bellows_appfile::saved_text;
 use bellows_proto::operator::RegistryLogin;
 use bellows_registry::registry_host;
 use serde_json::Value;
@@ -17,7 +18,9 @@ const IDENTITY_TOKEN: &str = "it has an identity token, which is not supported";
 pub fn credentials(host: &str) -> Result<RegistryLogin, Failure> {
     let folder = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
     let path = folder.unwrap_or_else(|| std::env::home_dir().unwrap_or_default().join(".docker")).join("config.json");
-    let found = std::fs::read_to_string(&path).map_err(Into::into).and_then(|text| find(&text, host));
+    let found = std::fs::read(&path)
+        .map_err(Into::into)
+        .and_then(|bytes| find(&saved_text::decode(&bytes).context("it is not text in UTF-8")?, host));
     found.map_err(|error| {
         Failure::usage(format!("cannot take the password of {host} from {}: {error:#}", path.display()))
             .hint("name the user with --username")
@@ -25,7 +28,7 @@ pub fn credentials(host: &str) -> Result<RegistryLogin, Failure> {
 }
 
 fn find(text: &str, host: &str) -> Result<RegistryLogin> {
-    let config: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
+    let config: Value = serde_json::from_str(text)?;
     let entry = |section: &str| {
         config[section].as_object()?.iter().find(|(key, _)| registry_host(key).is_ok_and(|key| key == host))
     };

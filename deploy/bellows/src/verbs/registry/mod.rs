@@ -154,7 +154,7 @@ fn credentials(arguments: &LoginArgs) -> Result<RegistryLogin, Failure> {
 fn read_certificates(path: &Path) -> Result<String, Failure> {
     let invalid = |problem: String| Failure::usage(format!("cannot use {}: {problem}", path.display()));
     let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
-    let pem = String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned();
+    let pem = bellows_appfile::saved_text::decode_lossy(&bytes);
     bellows_registry::check_certificates(&pem).map(|()| pem).map_err(|error| invalid(error.to_string()))
 }
 
