@@ -10,6 +10,7 @@
 //! | `scalars`, `collections` | formats for texts, numbers, quantities, lists and mappings |
 //! | `yaml`, `block`, `print`, `schema` | reading YAML with positions, writing YAML, assembling the schema |
 //! | `compose` | translating Compose files to app files |
+//! | `dockerfile` | reading the instructions of a Dockerfile |
 //! | `foreign`, `syntax_hints` | advice for files of other tools and for syntax errors |
 //!
 //! # Adding a field
@@ -41,6 +42,7 @@ mod collections;
 pub mod compose;
 mod container;
 mod docker;
+pub mod dockerfile;
 mod file_sources;
 mod files;
 mod foreign;

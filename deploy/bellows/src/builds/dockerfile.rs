@@ -2,9 +2,7 @@
 
 use std::path::Path;
 
-use bellows_appfile::ImageBuild;
-
-use super::inputs::DEFAULT_DOCKERFILES;
+use bellows_appfile::{ImageBuild, dockerfile};
 
 pub struct DockerfileNeeds {
     /// The images in `FROM` and `COPY --from`.
@@ -27,10 +25,8 @@ const COMMON_FLAGS: [&str; 4] = ["--mount", "--chmod", "--network", "--checksum"
 impl DockerfileNeeds {
     /// A Dockerfile that cannot be read needs nothing; its build reports that.
     pub fn of(build: &ImageBuild) -> Self {
-        let names = build.dockerfile.as_deref().map_or(DEFAULT_DOCKERFILES.to_vec(), |name| vec![name]);
-        let from_file = || names.iter().find_map(|name| std::fs::read(Path::new(&build.context).join(name)).ok());
-        let text = build.dockerfile_inline.clone().map(String::into_bytes).or_else(from_file).unwrap_or_default();
-        let mut needs = Self::parse(&String::from_utf8_lossy(&text));
+        let from_file = || dockerfile::read(Path::new(&build.context), build.dockerfile.as_deref());
+        let mut needs = Self::parse(&build.dockerfile_inline.clone().or_else(from_file).unwrap_or_default());
         let of_flags =
             [(!build.contexts.is_empty(), "further build contexts"), (!build.secrets.is_empty(), "build secrets")];
         let of_flags = of_flags
@@ -42,28 +38,17 @@ impl DockerfileNeeds {
     }
 
     fn parse(text: &str) -> Self {
-        let text = text.replace('\r', "").replace("\\\n", " ");
-        let lines: std::collections::BTreeSet<&str> = text.lines().map(str::trim).collect();
         let mut images = Vec::new();
         let mut features = Vec::new();
-        for line in text.lines() {
-            let mut words = line.split_whitespace().peekable();
-            let instruction = words.next().unwrap_or_default().to_uppercase();
-            if !matches!(&*instruction, "FROM" | "RUN" | "COPY" | "ADD") {
-                continue;
+        for instruction in dockerfile::parse(text) {
+            match instruction.name.as_str() {
+                "FROM" => images.extend(instruction.arguments.first().cloned()),
+                "RUN" | "COPY" | "ADD" => images.extend(instruction.flag("--from").map(str::to_owned)),
+                _ => continue,
             }
-            while let Some(flag) = words.next_if(|word| word.starts_with("--")) {
-                let (flag, value) = flag.split_once('=').unwrap_or((flag, ""));
-                images.extend((flag == "--from").then(|| value.to_owned()));
-                let known = RARE_FLAGS.into_iter().chain(COMMON_FLAGS).find(|known| *known == flag);
-                features.extend(known.map(|name| BuildkitFeature { is_common: COMMON_FLAGS.contains(&name), name }));
-            }
-            if instruction == "FROM" {
-                images.extend(words.next().map(str::to_owned));
-            }
-            let mut ends =
-                words.filter_map(|word| word.strip_prefix("<<")).map(|end| end.trim_matches(['-', '"', '\'']));
-            if ends.any(|end| !end.is_empty() && lines.contains(end)) {
+            let used = RARE_FLAGS.into_iter().chain(COMMON_FLAGS).filter(|name| instruction.flag(name).is_some());
+            features.extend(used.map(|name| BuildkitFeature { is_common: COMMON_FLAGS.contains(&name), name }));
+            if instruction.has_here_document {
                 features.push(BuildkitFeature { is_common: false, name: "a here-document" });
             }
         }

@@ -11,8 +11,6 @@ use bellows_types::Architecture;
 use super::file_error;
 use crate::failure::Failure;
 
-pub const DEFAULT_DOCKERFILES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
-
 pub fn flag(name: &str, value: impl AsRef<OsStr>) -> OsString {
     let mut word = OsString::from(format!("--{name}="));
     word.push(value);
@@ -93,10 +91,14 @@ fn context(context: &str) -> Result<PathBuf, Failure> {
 }
 
 fn default_dockerfile(context: &Path) -> Result<PathBuf, Failure> {
-    DEFAULT_DOCKERFILES.iter().map(|name| context.join(name)).find(|path| path.is_file()).ok_or_else(|| {
-        Failure::usage(format!("there is no Dockerfile in {}", context.display()))
-            .hint("name another file with `dockerfile` in the app file, or with -f of `bellows image build`")
-    })
+    bellows_appfile::dockerfile::DEFAULT_NAMES
+        .iter()
+        .map(|name| context.join(name))
+        .find(|path| path.is_file())
+        .ok_or_else(|| {
+            Failure::usage(format!("there is no Dockerfile in {}", context.display()))
+                .hint("name another file with `dockerfile` in the app file, or with -f of `bellows image build`")
+        })
 }
 
 fn existing(what: &str, path: &Path) -> Result<PathBuf, Failure> {

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::load::read_text;
 use super::tree::{Tree, resolve};
 use crate::ImageBuild;
+use crate::dockerfile::{self, DockerfileInstruction};
 
 /// Returns the absolute build context of an app document.
 pub fn context_folder(app: &Tree, working_folder: &Path) -> Option<PathBuf> {
@@ -16,23 +16,17 @@ pub fn context_folder(app: &Tree, working_folder: &Path) -> Option<PathBuf> {
 ///
 /// The result only guides defaults. A Dockerfile that cannot be read has none; the builder reports that.
 pub fn instructions(app: &Tree, working_folder: &Path, names: &[&str]) -> Vec<(String, Vec<String>)> {
-    let from_file = || {
-        let name = app.scalar_at("build.dockerfile").unwrap_or("Dockerfile");
-        read_text(&context_folder(app, working_folder)?.join(name), app).ok()
-    };
+    let from_file = || dockerfile::read(&context_folder(app, working_folder)?, app.scalar_at("build.dockerfile"));
     let text = app.scalar_at("build.dockerfile_inline").map(str::to_owned).or_else(from_file).unwrap_or_default();
     let mut wanted = app.scalar_at("build.target").map(str::to_lowercase);
     let mut found = Vec::new();
     let mut of_stage = Vec::new();
     // A stage is based on an earlier one, so one pass from the end finds all.
-    for line in text.replace("\\\n", " ").lines().rev().filter(|line| !line.contains("--from=")) {
-        let mut words =
-            line.split([' ', '\t', '[', ']', ',', '"']).filter(|word| !word.is_empty() && !word.starts_with("--"));
-        let first = words.next().unwrap_or_default().to_uppercase();
-        let arguments: Vec<String> = words.map(str::to_owned).collect();
-        if names.contains(&&*first) {
-            of_stage.push((first, arguments));
-        } else if first == "FROM" {
+    let own = dockerfile::parse(&text).into_iter().filter(|instruction| instruction.flag("--from").is_none());
+    for DockerfileInstruction { name, arguments, .. } in own.rev() {
+        if names.contains(&&*name) {
+            of_stage.push((name, arguments));
+        } else if name == "FROM" {
             if wanted.is_none() || wanted == arguments.get(2).map(|name| name.to_lowercase()) {
                 found.append(&mut of_stage);
                 wanted = arguments.first().map(|base| base.to_lowercase());
