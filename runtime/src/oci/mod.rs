@@ -32,3 +32,10 @@ pub use error::OciError;
 pub use names::signal;
 pub use seal::{SealedExecutable, move_to_sealed, sealed_copy};
 pub use steps::{BundleStep, ChildHook, Target};
+
+use crate::kernel::{apparmor, selinux};
+
+/// Returns whether engines on this host put AppArmor or SELinux labels into bundles, which this runtime refuses.
+pub fn host_has_security_module() -> bool {
+    apparmor::is_enabled() || selinux::is_enabled()
+}

@@ -2,13 +2,12 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::{Args, ValueEnum};
-use nix::unistd::{AccessFlags, access, geteuid};
+use nix::unistd::{AccessFlags, access};
 use rustix::process::{Resource, getrlimit};
 
 use super::dockerfile::BuildkitFeature;
@@ -239,11 +238,15 @@ fn not_installed(chosen: Option<BuilderKind>) -> Failure {
 }
 
 /// The builders' default, crun, fails on hosts with both versions of cgroups. `bellows oci` needs root, and supports no security modules.
+#[cfg(feature = "server")]
 fn can_use_own_runtime() -> bool {
     let user_has_chosen = ["BUILDAH_RUNTIME", "BUILDAH_ISOLATION"].iter().any(|name| env::var_os(name).is_some());
-    let has_apparmor = fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|state| state.starts_with(b"Y"));
-    let has_selinux = Path::new("/sys/fs/selinux/enforce").exists();
-    cfg!(feature = "server") && geteuid().is_root() && !user_has_chosen && !has_apparmor && !has_selinux
+    nix::unistd::geteuid().is_root() && !user_has_chosen && !bellows_runtime::oci::host_has_security_module()
+}
+
+#[cfg(not(feature = "server"))]
+fn can_use_own_runtime() -> bool {
+    false
 }
 
 /// Passes this process's hard limit on. The builders' default is higher than root may set without `CAP_SYS_RESOURCE`.
