@@ -2,25 +2,29 @@
 
 mod arrivals;
 pub mod client;
-mod hpa;
 
 use std::time::{Duration, Instant};
 
 use bellows_cli::failure::Failure;
 use bellows_cli::globals::Globals;
+use bellows_replay::measures::{Lateness, ReplayMeasures};
+use bellows_replay::models::{self, ModelledApp};
+use bellows_sim::chaos::ReplayedLoad;
+use bellows_types::Millis;
 use clap::Args;
 
 use super::cluster_processes::ClusterOptions;
 use super::rows::{Row, quantile};
 use super::test_cluster::{OWN, TestCluster};
 use client::Response;
-use hpa::HpaResult;
 
 /// Duration of a request without waiting.
 const SERVICE: Duration = Duration::from_millis(200);
 /// A request that takes longer than this is late: it has waited as long as it was served.
 const LATE: Duration = Duration::from_millis(400);
 const MAX_REPLICAS: u32 = 60;
+/// How long a replica takes to start in the model of HPA.
+const HPA_START_TIME: Millis = Millis(2_000);
 const HOST: &str = "crowd.bench";
 const NAME: &str = "crowd";
 /// Interval between two counts of the replicas.
@@ -49,7 +53,7 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
     let replica_seconds = count_replica_seconds(&mut cluster, &requests).await?;
     let responses = requests.await.map_err(|error| Failure::from_error(&error))?;
     cluster.end().await?;
-    Ok(rows(&responses, replica_seconds, &hpa::simulate(&arrivals, SERVICE)))
+    Ok(rows(&responses, replica_seconds, &simulate_hpa(&arrivals)))
 }
 
 fn app() -> String {
@@ -75,21 +79,54 @@ async fn count_replica_seconds<T>(
     Ok(sum)
 }
 
-fn rows(responses: &[Response], replica_seconds: f64, hpa: &HpaResult) -> Vec<Row> {
+/// Applies HPA's rules to the arrivals. Replicas count until the last response, as they do for the real cluster.
+fn simulate_hpa(arrivals: &[Duration]) -> ReplayMeasures {
+    let millis = |duration: Duration| Millis(duration.as_millis() as u64);
+    let app = ModelledApp {
+        min: 1,
+        max: u32::MAX,
+        capacity: 1,
+        start_time: HPA_START_TIME,
+        service_time: millis(SERVICE),
+        // No request waits this long, so none fails.
+        timeout: Millis(3_600_000),
+    };
+    let load = ReplayedLoad::new(arrivals.iter().map(|at| millis(*at).0).collect(), 0);
+    let outcome = models::hpa(&app, &load);
+    let ends = load.arrivals.iter().zip(&outcome.latencies).filter_map(|(at, took)| Some(Millis(*at) + (*took)?));
+    ReplayMeasures::of(&outcome, Lateness::After(millis(LATE)), |_| app.service_time, ends.max().unwrap_or_default())
+}
+
+fn rows(responses: &[Response], replica_seconds: f64, hpa: &ReplayMeasures) -> Vec<Row> {
     const RULE: &str = "the rule of Kubernetes' HPA, simulated";
     let name = |what: &str| format!("flash crowd of {} requests: {what}", responses.len());
     let late = responses.iter().filter(|response| response.failed || response.took > LATE).count();
     let failed = responses.iter().filter(|response| response.failed).count();
     let mut took: Vec<f64> = responses.iter().map(|response| response.took.as_secs_f64() * 1e3).collect();
-    let mut hpa_took: Vec<f64> = hpa.took.iter().map(|took| took.as_secs_f64() * 1e3).collect();
-    let hpa_late = hpa.took.iter().filter(|took| **took > LATE).count();
+    let hpa_p99_ms = hpa.p99_ms.unwrap_or_default().0;
     let busy = responses.len() as f64 * SERVICE.as_secs_f64();
     vec![
-        Row::new(name("late or failed"), late as f64, "requests").beside(RULE, hpa_late as f64),
+        Row::new(name("late or failed"), late as f64, "requests").beside(RULE, hpa.late as f64),
         Row::new(name("failed"), failed as f64, "requests"),
         Row::new(name("median"), quantile(&mut took, 500), "ms"),
-        Row::new(name("p99"), quantile(&mut took, 990), "ms").beside(RULE, quantile(&mut hpa_took, 990)),
-        Row::new(name("replica-seconds"), replica_seconds, "s").beside(RULE, hpa.replica_seconds),
+        Row::new(name("p99"), quantile(&mut took, 990), "ms").beside(RULE, hpa_p99_ms as f64),
+        Row::new(name("replica-seconds"), replica_seconds, "s").beside(RULE, hpa.replica_ms as f64 / 1e3),
         Row::new(name("replica-seconds in which a request was served"), busy, "s"),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_light_load_needs_one_replica_until_the_last_response() {
+        let hpa = simulate_hpa(&(1..=120).map(Duration::from_secs).collect::<Vec<_>>());
+        assert_eq!((hpa.late, hpa.p99_ms, hpa.replica_ms), (0, Some(Millis(200)), 120_200));
+    }
+
+    #[test]
+    fn every_request_of_the_whole_trace_is_served() {
+        assert_eq!(simulate_hpa(&arrivals::until(Duration::from_secs(600))).failed, 0);
+    }
 }
