@@ -1,7 +1,9 @@
 //! Tells whether the firewall would let a replica connect to an address, for connections that the agent makes for an app.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::SocketAddrV4;
+
+use ipnet::Ipv4Net;
 
 use super::routing::route_to;
 use super::rules::{FORBIDDEN, LINK_PREFIX};
@@ -30,11 +32,11 @@ pub fn egress_refusal(
     to: SocketAddrV4,
 ) -> io::Result<Option<EgressRefusal>> {
     let address = *to.ip();
-    if FORBIDDEN.iter().any(|(first, prefix)| is_in_range(address, *first, *prefix)) {
+    if FORBIDDEN.iter().any(|net| net.contains(&address)) {
         return Ok(Some(EgressRefusal::Forbidden));
     }
     let is_listed = |target: &EgressTarget| {
-        is_in_range(address, target.first, target.prefix)
+        Ipv4Net::new(target.first, target.prefix).is_ok_and(|net| net.contains(&address))
             && (target.ports.is_empty() || target.ports.contains(&to.port()))
     };
     if !has_egress && !targets.iter().any(is_listed) {
@@ -47,12 +49,10 @@ pub fn egress_refusal(
     })
 }
 
-fn is_in_range(address: Ipv4Addr, first: Ipv4Addr, prefix: u8) -> bool {
-    (u32::from(address) ^ u32::from(first)).leading_zeros() >= u32::from(prefix)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     /// None of these gets as far as the node's routes.

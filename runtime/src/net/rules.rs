@@ -16,6 +16,8 @@ use std::ffi::OsString;
 use std::net::Ipv4Addr;
 use std::os::unix::ffi::OsStrExt;
 
+use ipnet::Ipv4Net;
+
 use super::nftables::Expression::{
     Accept, ClampSegmentSize, ConnectionState, DestinationType, Drop, Equal, HasReturnRoute, InConstants, InSet, Jump,
     Load, Mask, Masquerade, Meta, NotEqual, RejectAsProhibited, RejectWithReset,
@@ -89,11 +91,11 @@ const UDP: u8 = libc::IPPROTO_UDP as u8;
 const ICMP: u8 = libc::IPPROTO_ICMP as u8;
 
 /// Forbidden even with egress: this network, loopback, link-local (cloud metadata services offer credentials there), multicast, reserved.
-pub const FORBIDDEN: [(Ipv4Addr, u8); 4] = [
-    (Ipv4Addr::new(0, 0, 0, 0), 8),
-    (Ipv4Addr::new(127, 0, 0, 0), 8),
-    (Ipv4Addr::new(169, 254, 0, 0), 16),
-    (Ipv4Addr::new(224, 0, 0, 0), 3),
+pub const FORBIDDEN: [Ipv4Net; 4] = [
+    Ipv4Net::new_assert(Ipv4Addr::new(0, 0, 0, 0), 8),
+    Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8),
+    Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16),
+    Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 3),
 ];
 
 type Rule = Vec<Expression>;
@@ -236,7 +238,7 @@ fn to_node() -> Vec<Rule> {
 }
 
 fn outwards(has_egress: bool) -> Vec<Rule> {
-    let ranges = FORBIDDEN.map(|(first, prefix)| u32::from(first)..=u32::from(first) | !netmask(prefix));
+    let ranges = FORBIDDEN.map(|net| u32::from(net.network())..=u32::from(net.broadcast()));
     let is_forbidden = vec![address(DESTINATION_OFFSET), InConstants(ConstantSet::AddressRanges(ranges.into()))];
     let mut rules = Vec::from_iter(has_egress.then(accept_established));
     rules.push(rule([link(MetaKey::OutputLink, LINK_PREFIX, Equal)], jump("refuse")));

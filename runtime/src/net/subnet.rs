@@ -4,15 +4,13 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-/// An IPv4 range such as `10.1.0.0/22`.
+/// An [`Ipv4Net`] that can hold containers, such as `10.1.0.0/22`: it has a prefix of 8 to 30, and no host bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Ipv4Subnet {
-    first: Ipv4Addr,
-    prefix: u8,
-}
+pub struct Ipv4Subnet(Ipv4Net);
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{0:?} is not an IPv4 subnet: write it as 10.1.0.0/22, with a prefix of 8 to 30")]
@@ -24,7 +22,7 @@ pub fn netmask(prefix: u8) -> u32 {
 
 impl Ipv4Subnet {
     pub fn contains(self, address: Ipv4Addr) -> bool {
-        (u32::from(address) ^ u32::from(self.first)) >> (32 - self.prefix) == 0
+        self.0.contains(&address)
     }
 
     /// Returns the subnet of `prefix` bits that contains `address`.
@@ -32,42 +30,40 @@ impl Ipv4Subnet {
         if !(8..=30).contains(&prefix) {
             return Err(SubnetError(format!("{address}/{prefix}")));
         }
-        Ok(Self { first: Ipv4Addr::from(u32::from(address) & netmask(prefix)), prefix })
+        Ok(Self(Ipv4Net::new_assert(address, prefix).trunc()))
     }
 
     /// The network address, which no container gets.
     pub fn first(self) -> Ipv4Addr {
-        self.first
+        self.0.network()
     }
 
     pub fn prefix(self) -> u8 {
-        self.prefix
+        self.0.prefix_len()
     }
 
     /// Number of addresses for containers: all but the network and the broadcast address.
     pub fn room(self) -> u32 {
-        (1 << (32 - u32::from(self.prefix))) - 2
+        u32::from(self.0.hostmask()) - 1
     }
 
     /// Returns the container address with this number, counted from 0.
     pub fn address(self, number: u32) -> Option<Ipv4Addr> {
-        (number < self.room()).then(|| Ipv4Addr::from(u32::from(self.first) + 1 + number))
+        self.0.hosts().nth(number as usize)
     }
 }
 
 impl fmt::Display for Ipv4Subnet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.first, self.prefix)
+        write!(f, "{}", self.0)
     }
 }
 
 impl FromStr for Ipv4Subnet {
     type Err = SubnetError;
     fn from_str(text: &str) -> Result<Self, SubnetError> {
-        let invalid = || SubnetError(text.to_owned());
-        let (address, prefix) = text.split_once('/').ok_or_else(invalid)?;
-        let address = address.parse().map_err(|_| invalid())?;
-        Self::new(address, prefix.parse().map_err(|_| invalid())?)
+        let net: Ipv4Net = text.parse().map_err(|_| SubnetError(text.to_owned()))?;
+        Self::new(net.addr(), net.prefix_len())
     }
 }
 

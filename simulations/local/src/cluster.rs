@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
 use rustix::process::Signal;
 
 use crate::faults::{Faults, LinkImpairment};
 use crate::names::{CGROUP_PREFIX, ClusterName, FOLDER, HostName, nearest};
-use crate::plan::{Host, HostRole, Plan, Range, UnknownHost};
+use crate::plan::{Host, HostRole, Plan, UnknownHost};
 use crate::processes::{Pid, ProcessSelector};
 use crate::servers::{self, ReadyMessage};
 use crate::{cgroup, enter, network, processes, state};
@@ -94,7 +95,7 @@ impl Cluster {
     /// returns false. After a failure the parts that were created remain until [`end`] is called.
     pub fn make(
         plan: Plan,
-        range: Option<Range>,
+        range: Option<Ipv4Net>,
         program: &Path,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Result<Self, Error> {

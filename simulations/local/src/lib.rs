@@ -33,4 +33,4 @@ pub mod state;
 pub use cluster::{Cluster, Error};
 pub use faults::{Faults, LinkImpairment};
 pub use names::{ClusterName, HostName};
-pub use plan::{Host, HostLimits, HostRole, Plan, Range};
+pub use plan::{Host, HostLimits, HostRole, Plan};

@@ -8,6 +8,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 
+use ipnet::Ipv4Net;
 use netlink_packet_core::{
     DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
 };
@@ -19,7 +20,7 @@ use tokio_stream::StreamExt;
 
 use crate::enter::{self, inside, own_namespace};
 use crate::names::{ClusterName, HostName, OUTSIDE, SWITCH};
-use crate::plan::{Host, Range};
+use crate::plan::{Host, OWN_OCTET, address_in, candidate_ranges};
 
 /// The link's name inside a host.
 const ETH0: &str = "eth0";
@@ -42,11 +43,11 @@ pub enum Error {
     )]
     NoRange,
     #[error("subnet {0} already has a route on this machine: name another one with --range, or omit it")]
-    RangeTaken(Range),
+    RangeTaken(Ipv4Net),
 }
 
 /// Creates the bridge and the link to this machine. Claims `requested` or the first free range and returns it.
-pub fn create_switch(cluster: &ClusterName, requested: Option<Range>) -> Result<Range, Error> {
+pub fn create_switch(cluster: &ClusterName, requested: Option<Ipv4Net>) -> Result<Ipv4Net, Error> {
     let wire = enter::namespace(cluster, &HostName::wire())?;
     let here = own_namespace()?;
     within(&wire, async |netlink| {
@@ -113,15 +114,15 @@ async fn create_veth(netlink: &Handle, near: &str, far: &str, there: &File) -> R
 }
 
 /// The kernel refuses a second route to a range, so only one cluster can claim it.
-async fn claim_subnet(netlink: &Handle, uplink: &str, requested: Option<Range>) -> Result<Range, Error> {
+async fn claim_subnet(netlink: &Handle, uplink: &str, requested: Option<Ipv4Net>) -> Result<Ipv4Net, Error> {
     let index = up(netlink, uplink).await?;
-    let candidates: Vec<Range> = requested.map_or_else(|| Range::candidates().collect(), |range| vec![range]);
+    let candidates: Vec<Ipv4Net> = requested.map_or_else(|| candidate_ranges().collect(), |range| vec![range]);
     for range in candidates {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(range.address(0), 24);
+        let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(range.network(), range.prefix_len());
         let route = route.output_interface(index).scope(netlink_packet_route::route::RouteScope::Link);
         match netlink.route().add(route.build()).execute().await {
             Ok(()) => {
-                let address = netlink.address().add(index, IpAddr::V4(range.outside()), 32);
+                let address = netlink.address().add(index, IpAddr::V4(address_in(range, OWN_OCTET)), 32);
                 address.execute().await.map_err(refused("set the address of", uplink))?;
                 return Ok(range);
             }

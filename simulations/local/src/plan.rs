@@ -1,11 +1,10 @@
 //! Hosts, addresses and limits of a local cluster, computed before anything is created.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::str::FromStr;
 
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{ClusterName, HostName, nearest};
@@ -19,65 +18,29 @@ pub const REPLICA_SUBNET: &str = "10.96.0.0/21";
 /// User ids of one agent: 65,537 for each of the 2,046 addresses.
 const UID_STEP: u32 = 1 << 27;
 
+/// Last octet of this machine.
+pub(crate) const OWN_OCTET: u8 = 1;
 /// Last octet of the first controller. Agents start at [`FIRST_AGENT`].
 const FIRST_MEMBER: u8 = 2;
 const FIRST_AGENT: u8 = 11;
-
-/// 254 addresses for hosts. The first belongs to this machine.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct Range([u8; 3]);
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("\"{0}\" is not a subnet for hosts: expected a /24, for example 10.98.7.0/24")]
 pub struct RangeError(String);
 
-impl Range {
-    /// Returns the ranges that are tried in turn without `--range`.
-    pub fn candidates() -> impl Iterator<Item = Self> {
-        (0..=u8::MAX).map(|third| Self([10, 98, third]))
-    }
-
-    pub fn address(self, last: u8) -> Ipv4Addr {
-        let [a, b, c] = self.0;
-        Ipv4Addr::new(a, b, c, last)
-    }
-
-    /// Returns this machine's address.
-    pub fn outside(self) -> Ipv4Addr {
-        self.address(1)
-    }
+/// Parses a range for hosts: a /24, whose first address belongs to this machine.
+pub fn parse_range(text: &str) -> Result<Ipv4Net, RangeError> {
+    let range = text.parse::<Ipv4Net>().ok().filter(|range| range.prefix_len() == 24 && *range == range.trunc());
+    range.ok_or_else(|| RangeError(text.to_owned()))
 }
 
-impl fmt::Display for Range {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/24", self.address(0))
-    }
+/// Returns the ranges that are tried in turn without `--range`.
+pub fn candidate_ranges() -> impl Iterator<Item = Ipv4Net> {
+    (0..=u8::MAX).map(|third| Ipv4Net::new_assert(Ipv4Addr::new(10, 98, third, 0), 24))
 }
 
-impl FromStr for Range {
-    type Err = RangeError;
-    fn from_str(text: &str) -> Result<Self, RangeError> {
-        let wrong = || RangeError(text.to_owned());
-        let address: Ipv4Addr = text.strip_suffix("/24").ok_or_else(wrong)?.parse().map_err(|_| wrong())?;
-        match address.octets() {
-            [a, b, c, 0] => Ok(Self([a, b, c])),
-            _ => Err(wrong()),
-        }
-    }
-}
-
-impl TryFrom<String> for Range {
-    type Error = RangeError;
-    fn try_from(text: String) -> Result<Self, RangeError> {
-        text.parse()
-    }
-}
-
-impl From<Range> for String {
-    fn from(range: Range) -> Self {
-        range.to_string()
-    }
+pub(crate) fn address_in(range: Ipv4Net, last_octet: u8) -> Ipv4Addr {
+    range.network() | Ipv4Addr::new(0, 0, 0, last_octet)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,7 +106,7 @@ impl Host {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     pub name: ClusterName,
-    pub range: Range,
+    pub range: Ipv4Net,
     /// Controllers first.
     pub hosts: Vec<Host>,
     /// Number of the agent that was added last.
@@ -175,7 +138,7 @@ fn hint(nearest: Option<&str>) -> String {
 
 impl Plan {
     /// Plans up to nine controllers and these agents. The final range is set with [`Plan::within`] when it has been claimed.
-    pub fn new(name: ClusterName, range: Range, controllers: u8, specs: &[HostSpec]) -> Result<Self, PlanError> {
+    pub fn new(name: ClusterName, range: Ipv4Net, controllers: u8, specs: &[HostSpec]) -> Result<Self, PlanError> {
         if specs.is_empty() {
             return Err(PlanError::NoAgent);
         }
@@ -207,9 +170,9 @@ impl Plan {
     }
 
     /// Returns the same plan with addresses of another range.
-    pub fn within(mut self, range: Range) -> Self {
+    pub fn within(mut self, range: Ipv4Net) -> Self {
         for host in &mut self.hosts {
-            host.address = range.address(host.address.octets()[3]);
+            host.address = address_in(range, host.address.octets()[3]);
         }
         Self { range, ..self }
     }
@@ -240,17 +203,17 @@ impl Plan {
     }
 }
 
-fn member(range: Range, index: u8) -> Host {
+fn member(range: Ipv4Net, index: u8) -> Host {
     let name = format!("m{}", index + 1).parse().expect("it is a valid name");
-    let address = range.address(FIRST_MEMBER + index);
+    let address = address_in(range, FIRST_MEMBER + index);
     Host { name, role: HostRole::Member, address, size: None, labels: BTreeMap::new(), uid_base: 0, server: None }
 }
 
-fn agent(range: Range, spec: &HostSpec, number: u8) -> Host {
+fn agent(range: Ipv4Net, spec: &HostSpec, number: u8) -> Host {
     Host {
         name: spec.name.clone(),
         role: HostRole::Agent,
-        address: range.address(FIRST_AGENT + number - 1),
+        address: address_in(range, FIRST_AGENT + number - 1),
         size: Some(spec.size),
         labels: spec.labels.clone(),
         uid_base: u32::from(number) * UID_STEP,
@@ -293,7 +256,7 @@ mod tests {
 
     #[test]
     fn impossible_wishes_are_refused() {
-        let of = |specs: &[HostSpec]| Plan::new("x".parse().expect("a name"), Range([10, 98, 0]), 1, specs);
+        let of = |specs: &[HostSpec]| Plan::new("x".parse().expect("a name"), plan(1).range, 1, specs);
         assert_eq!(of(&[]), Err(PlanError::NoAgent));
         assert_eq!(of(&specs(31)), Err(PlanError::TooMany { requested: 31 }));
         let twice = [specs(1), specs(1)].concat();
@@ -309,7 +272,7 @@ mod tests {
     #[test]
     fn ranges_are_whole() {
         for bad in ["10.98.7.0", "10.98.7.1/24", "10.98.7.0/16", "x/24"] {
-            assert!(bad.parse::<Range>().is_err(), "{bad}");
+            assert!(parse_range(bad).is_err(), "{bad}");
         }
     }
 }

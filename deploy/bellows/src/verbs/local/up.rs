@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use bellows_cli::requests;
 use bellows_local::cluster;
-use bellows_local::plan::{Plan, RangeError};
-use bellows_local::{Cluster, ClusterName, Error, HostRole, Range};
+use bellows_local::plan::{Plan, candidate_ranges, parse_range};
+use bellows_local::{Cluster, ClusterName, Error, HostRole};
 use bellows_runtime::Runtime;
 use bellows_types::error_chain;
 use clap::Args;
+use ipnet::Ipv4Net;
 use serde_json::json;
 
 use super::{failure, hosts, program};
@@ -63,14 +64,10 @@ pub struct UpArgs {
 
     /// IP addresses of the hosts, a /24 [default: the first free one in 10.98.0.0/16]
     #[arg(long, value_name = "SUBNET", value_parser = parse_range)]
-    range: Option<Range>,
+    range: Option<Ipv4Net>,
     /// File with node pools for the controllers; `provider: [bellows, local, provider]` adds hosts to this cluster
     #[arg(long, value_name = "FILE")]
     pools: Option<PathBuf>,
-}
-
-fn parse_range(text: &str) -> Result<Range, RangeError> {
-    text.parse()
 }
 
 pub fn run(arguments: UpArgs, name: ClusterName, globals: &Globals) -> Result<(), Failure> {
@@ -79,7 +76,7 @@ pub fn run(arguments: UpArgs, name: ClusterName, globals: &Globals) -> Result<()
     arguments.pools.as_deref().map(crate::appfile::load_pools).transpose()?;
     let hosts = hosts::plan_hosts(arguments.agents, arguments.hosts, arguments.cpu, arguments.memory)?;
     // A placeholder: `Cluster::make` picks the first free range if none was given.
-    let range = arguments.range.or_else(|| Range::candidates().next()).expect("there are candidate ranges");
+    let range = arguments.range.or_else(|| candidate_ranges().next()).expect("there are candidate ranges");
     let plan =
         Plan::new(name, range, arguments.controllers, &hosts).map_err(|error| Failure::usage(error.to_string()))?;
     if cluster::exists(&plan.name) {
@@ -93,7 +90,7 @@ pub fn run(arguments: UpArgs, name: ClusterName, globals: &Globals) -> Result<()
 
 struct LocalSetup {
     plan: Plan,
-    range: Option<Range>,
+    range: Option<Ipv4Net>,
     pools: Option<PathBuf>,
     program: PathBuf,
 }
