@@ -9,18 +9,6 @@ use std::time::Duration;
 
 use crate::failure::Failure;
 
-/// Lets systemd start the agent again while replicas run that were started under the unit of an earlier release.
-pub fn leave_service_cgroup() -> Result<(), Failure> {
-    // Moving many replicas takes longer than the unit allows for a stop.
-    extend_timeout(Duration::from_secs(600));
-    crate::logging::start();
-    let processes = bellows_runtime::Runtime::leave_service_cgroup().map_err(|error| Failure::from_error(&error))?;
-    if processes > 0 {
-        tracing::info!(processes, "moved the replicas out of the service's cgroup");
-    }
-    Ok(())
-}
-
 /// Tells systemd that the service is ready, so that `systemctl start` returns. Does nothing if systemd does not wait for this process.
 pub fn notify_ready() {
     notify("READY=1");

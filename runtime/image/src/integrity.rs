@@ -15,7 +15,7 @@ use super::write::open_beneath;
 pub struct IntegrityReport {
     pub blobs: u64,
     pub trees: u64,
-    /// Trees without checksums, which an earlier release unpacked.
+    /// Trees without a file of checksums.
     pub unchecked_trees: u64,
     /// These were removed, so that the next load or pull replaces them.
     pub damaged_blobs: Vec<Digest>,
@@ -64,7 +64,7 @@ impl Store {
 fn compare_displaced(layers: &Path) -> std::result::Result<(), String> {
     match fs::read(layers.join(checksums::FILE)) {
         Ok(list) => compare(layers, &list).map_err(|problem| format!("in the files kept of its layers, {problem}")),
-        // An earlier release has unpacked the image.
+        // A tree need not have `layers/`.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(format!("cannot read the checksums of its layers: {error}")),
     }

@@ -19,7 +19,7 @@ use super::limits::{ACCOUNTS_BYTES, ImageLimits};
 use super::metadata::LayerBlob;
 use super::refusal::EntryRejection;
 
-/// Must change with the format, and with the result of `entry::check`. Other releases then ignore the index.
+/// Must change with the format, and with the result of `entry::check`. An index of another format is ignored.
 const FORMAT: u32 = 1;
 
 /// Returns the name of a layer's index. It covers all that an image claims about the layer.

@@ -6,7 +6,7 @@
 //! trees/<hex>/layers/checksums                   of these numbered files
 //! ```
 //! Each tree has all files of all its layers. So no tree depends on another, and they can be removed in any order.
-//! Trees without `layers/`, which earlier releases wrote, run as they are and share nothing.
+//! Trees without `layers/` run as they are and share nothing.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,8 +85,6 @@ impl Store {
     }
 
     /// Returns those of the layers that an unpacked image has, by their keys.
-    ///
-    /// Drop the result before locking the store: garbage collection of earlier releases waits for it with the lock held.
     pub(super) fn unpacked_layers(&self, wanted: &[WantedLayer]) -> Result<BTreeMap<Digest, UnpackedLayer>> {
         let _no_gc = self.lock(FlockOperation::LockShared)?;
         let mut images = Vec::from_iter(self.unpacked_images()?);

@@ -266,7 +266,7 @@ impl ContainerHandle {
     }
 
     /// Returns the reading end of the busy mark if a process in the container holds it open for writing. Asks the init's own descriptor, which
-    /// no other process in the container can reach; takes three system calls. Inits of OCI bundles and older versions have no mark.
+    /// no other process in the container can reach; takes three system calls. An init need not have a mark: those of OCI bundles have none.
     pub fn held_busy_mark(&self) -> Result<Option<OwnedFd>, Error> {
         match pidfd_getfd(&self.pidfd, BUSY_MARK, PidfdGetfdFlags::empty()) {
             Ok(mark) => Ok(Some(mark).filter(has_writer)),

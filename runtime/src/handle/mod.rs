@@ -134,12 +134,6 @@ impl Runtime {
         crate::probe::features(images)
     }
 
-    /// Moves the containers of a stopped agent out of its systemd service's cgroup, where they keep systemd from starting the next one. Call it
-    /// from a control process of that service. Returns the number of moved processes.
-    pub fn leave_service_cgroup() -> Result<usize, Error> {
-        Ok(crate::kernel::cgroup::leave_service(Path::new(CGROUP_ROOT))?)
-    }
-
     /// Sends a signal to the program by way of its init. 9 acts as [`Self::kill`]. 19 would stop the init and is rejected.
     pub fn signal(&self, id: &ContainerId, signal: i32) -> Result<(), Error> {
         if signal == libc::SIGKILL {

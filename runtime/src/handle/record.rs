@@ -26,7 +26,7 @@ const MAGIC: &[u8; 7] = b"bellows";
 /// Stored behind the magic as an ASCII digit.
 pub const VERSION: u8 = 3;
 const BYTES: usize = 160;
-/// Follows the first [`BYTES`]. Records and inits of earlier releases lack this part.
+/// Follows the first [`BYTES`]. Optional: the file may end before it.
 const LAYER_USAGE_BYTES: usize = 48;
 const AT_PID: usize = 8;
 const AT_KIND: usize = 88;

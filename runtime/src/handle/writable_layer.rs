@@ -21,7 +21,7 @@ impl Runtime {
     }
 
     /// Returns the usage of the writable layer when the program failed, until the container is forgotten. Returns `None` while it runs, after
-    /// exit code 0, and if the init was killed or is of an earlier release.
+    /// exit code 0, and if the init was killed or has not recorded it.
     pub fn layer_usage_at_exit(&self, id: &ContainerId) -> Result<Option<WritableLayerUsage>, Error> {
         let dir = self.containers.dir(id)?;
         let usage = File::open(dir.record_path()).and_then(|record| ContainerRecord::layer_usage(&record));

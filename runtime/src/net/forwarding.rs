@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use super::netlink::Netlink;
 use super::nftables::{self, Chain};
-use super::rules::{LINK_PREFIX, MARKER_CHAIN, TABLE_PREFIX, TRANSIT, TransitFilter};
+use super::rules::{LINK_PREFIX, TABLE_PREFIX, TRANSIT, TransitFilter};
 use super::{NetError, routing};
 
 /// Has a folder for each link.
@@ -80,45 +80,6 @@ pub fn turn_off(socket: &Netlink, own_table: &str) -> Result<(), NetError> {
     replace_for(selection, ON_FOR_REPLICAS, OFF).map_err(NetError::Forwarding)
 }
 
-/// Returns whether an earlier release has set `net.ipv4.ip_forward` for this table, and no other program seems to rely on it since.
-pub fn was_set_by_release(socket: &Netlink, table: &str) -> io::Result<bool> {
-    let has = |chain| nftables::has_chain(socket, table, chain);
-    if !has(MARKER_CHAIN)? || has(TRANSIT)? || setting(ALL)?.as_deref() == Some(OFF) {
-        return Ok(false);
-    }
-    let is_shared = has_other_nat(socket)?;
-    if is_shared {
-        tracing::warn!(
-            "an earlier version set net.ipv4.ip_forward=1, and another program may rely on it, so this node may route for other \
-             machines: if none needs it, run `sysctl net.ipv4.ip_forward=0`; replicas keep their egress"
-        );
-    }
-    Ok(!is_shared)
-}
-
-/// Undoes what [`was_set_by_release`] found. [`turn_on`] must follow for running replicas.
-pub fn stop_routing() -> Result<(), NetError> {
-    tracing::warn!(
-        "setting net.ipv4.ip_forward back to 0, which an earlier version had set: if this node is meant to route for other machines, run \
-         `sysctl net.ipv4.ip_forward=1`"
-    );
-    fs::write(path(ALL.as_ref()), OFF).map_err(NetError::Forwarding)
-}
-
-/// Programs with containers or virtual machines translate their source addresses.
-fn has_other_nat(socket: &Netlink) -> io::Result<bool> {
-    for chain in nftables::chains(socket)? {
-        if chain.translates_sources
-            && !chain.table.starts_with(TABLE_PREFIX)
-            && !nftables::rules_of_chain(socket, &chain)?.is_empty()
-        {
-            return Ok(true);
-        }
-    }
-    let legacy_tables = read_if_exists(Path::new("/proc/thread-self/net/ip_tables_names"))?;
-    Ok(legacy_tables.is_some_and(|names| names.lines().any(|name| name == "nat")))
-}
-
 fn links(selection: LinkSelection) -> io::Result<Vec<OsString>> {
     let is_left_out = |name: &OsString| {
         [ALL, DEFAULT, "lo"].iter().any(|other| name == other)
@@ -144,11 +105,7 @@ fn replace(link: impl AsRef<OsStr>, from: &str, to: &str) -> io::Result<bool> {
 }
 
 fn setting(link: impl AsRef<OsStr>) -> io::Result<Option<String>> {
-    read_if_exists(&path(link.as_ref()))
-}
-
-fn read_if_exists(path: &Path) -> io::Result<Option<String>> {
-    match fs::read_to_string(path) {
+    match fs::read_to_string(path(link.as_ref())) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         text => Ok(Some(text?.trim().to_owned())),
     }

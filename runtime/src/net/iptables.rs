@@ -93,7 +93,6 @@ impl FilterTable {
                 filters_input: name == "INPUT",
                 filters_forwarded: name == "FORWARD",
                 drops_by_default: true,
-                translates_sources: false,
             };
             DroppingChain { chain, manager, is_legacy: true }
         };

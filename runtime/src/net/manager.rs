@@ -18,7 +18,7 @@ use super::netlink::Netlink;
 use super::rules::link_name;
 use super::subnet::Ipv4Subnet;
 use super::sysctl::Sysctls;
-use super::{NetError, messages};
+use super::{NetError, messages, migrate};
 use crate::kernel::namespace;
 use crate::spec::EgressTarget;
 
@@ -222,7 +222,7 @@ impl NetworkManager {
         let earlier_pin = self.earlier_pins.get(&found.st_ino);
         let mut network = ContainerNetwork::new(address, namespace, opened);
         self.attach_capture(&mut network)?;
-        // The namespaces of released versions lack the route, so the sockets cannot be bound there.
+        // The sockets cannot be bound in a namespace without the route to the addresses of apps.
         match self.adopt_call_sockets(&mut network, found.st_ino) {
             Ok(()) => earlier_pin.into_iter().for_each(|path| calls::unpin(path)),
             Err(error) => {
@@ -280,10 +280,9 @@ fn prepare_inside(address: Ipv4Addr, sysctls: &Sysctls) -> Result<(Netlink, Open
     Ok((Netlink::open(NETLINK_ROUTE)?, OpenedInside::open(address)?))
 }
 
-/// Runs inside an adopted namespace. Those of version 0.3 and earlier lack the route for the ingress.
+/// Runs inside an adopted namespace.
 fn adopt_inside(address: Ipv4Addr) -> Result<OpenedInside, NetError> {
-    let added = Netlink::open(NETLINK_ROUTE)?.request(vec![messages::ingress_route(address)]);
-    added.map_err(NetError::configure(address, "add the route for the ingress"))?;
+    migrate::complete_routes(address)?;
     OpenedInside::open(address)
 }
 

@@ -18,6 +18,7 @@ mod host_check;
 mod iptables;
 mod manager;
 mod messages;
+mod migrate;
 mod netlink;
 mod nftables;
 mod other_firewalls;

@@ -9,7 +9,7 @@
 //! Apps with egress ([`EgressRules`]) have their addresses in the set `egress`. Connection tracking is used only then, because it costs time for
 //! every packet of the node.
 //!
-//! `tests/runtime/firewall/released` has the same rules in the syntax of `nft`, except those for [`Targets`], [`TransitFilter`] and the segment size.
+//! `tests/runtime/firewall/expected` has the same rules in the syntax of `nft`, except those for [`Targets`], [`TransitFilter`] and the segment size.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -71,15 +71,12 @@ pub const EGRESS: &str = "egress";
 pub const TARGETS: &str = "targets";
 /// Name of the chain with the [`TransitFilter`].
 pub const TRANSIT: &str = "transit";
-/// An empty chain that tells release 5684883 to set `net.ipv4.ip_forward` to 0 when it removes the table. Without [`TRANSIT`] beside it, that
-/// release has set it to 1.
-pub const MARKER_CHAIN: &str = "forwarding_was_off";
 /// The names of all links to replicas begin with this.
 pub const LINK_PREFIX: &str = "bw";
 
 /// Positions of the addresses in the IPv4 header.
 pub const SOURCE_OFFSET: u32 = 12;
-const DESTINATION_OFFSET: u32 = 16;
+pub const DESTINATION_OFFSET: u32 = 16;
 /// TCP and UDP have it at the same position.
 pub const DESTINATION_PORT: HeaderField = HeaderField::Transport { offset: 2, bytes: 2 };
 const TCP_FLAGS: HeaderField = HeaderField::Transport { offset: 13, bytes: 1 };
@@ -174,7 +171,6 @@ pub fn chains(subnet: Ipv4Subnet, egress: Option<&EgressRules>) -> Vec<ChainRule
         chains.push(chain("segment_size", Some(Hook::Forward), segment_size(from_replica, to_replica)));
         if let Some(filter) = &egress.transit {
             chains.push(chain(TRANSIT, Some(Hook::Forward), transit(filter)));
-            chains.push(chain(MARKER_CHAIN, None, Vec::new()));
         }
         chains.extend(egress.targets.chains().iter().map(|(name, all)| chain(name, None, destination_rules(all))));
     }
@@ -257,8 +253,6 @@ fn accept_established() -> Rule {
     vec![ConnectionState, Mask((ESTABLISHED | RELATED).to_ne_bytes().into()), NotEqual(vec![0; 4]), Accept]
 }
 
-/// The test of the link is for going back to release 5684883. That release keeps every rule that begins with a source address. It would keep this one
-/// without its chain, and could never load its table again after a `flush ruleset`.
 pub fn source_rule(source: Ipv4Addr, chain: &str) -> Rule {
     rule([from_replica_link(), ipv4(), in_range(SOURCE_OFFSET, source, 32, Equal)], jump(chain))
 }

@@ -12,7 +12,7 @@ use super::conntrack::NEEDS_MODULE;
 use super::forwarding::LinkSelection;
 use super::netlink::Netlink;
 use super::nftables::{self, EncodedRules, FailedTransaction, Transaction};
-use super::rules::{self, ChainRules, EGRESS, EgressRules, TransitFilter};
+use super::rules::{self, ChainRules, EGRESS, EgressRules};
 use super::subnet::Ipv4Subnet;
 use super::targets::{self, Destinations};
 use super::{NetError, conntrack, forwarding};
@@ -36,17 +36,12 @@ impl FirewallTable {
     /// Takes over the table of an earlier process, and the forwarding that it has turned on.
     pub fn load(&self) -> Result<(), NetError> {
         let mut kernel = self.kernel();
-        let set_by_release =
-            forwarding::was_set_by_release(&kernel.socket, &kernel.name).map_err(NetError::ReadRules)?;
         let mut egress = self.egress().clone();
         if let Some(egress) = &mut egress {
-            egress.transit = if set_by_release { Some(TransitFilter::default()) } else { forwarding::needed_filter()? };
+            egress.transit = forwarding::needed_filter()?;
         }
         kernel.load(egress.as_ref())?;
         self.egress().clone_from(&egress);
-        if set_by_release {
-            forwarding::stop_routing()?;
-        }
         match egress {
             Some(EgressRules { transit: Some(_), .. }) => forwarding::turn_on(LinkSelection::All),
             Some(_) => Ok(()),

@@ -171,7 +171,7 @@ fn the_used_blocks_of_a_frozen_volume_are_a_sound_copy() {
 }
 
 #[test(alone)]
-fn the_kernel_does_not_initialise_the_inode_tables_of_a_released_volume() {
+fn the_kernel_does_not_initialise_the_inode_tables_of_a_lazily_formatted_volume() {
     let test = TestVolume::allocated(64 * MIB);
     let mut mkfs = Command::new(needs::program("mkfs.ext4"));
     assert!(mkfs.args(["-qF", "-m0", "-b4096", "-Enodiscard"]).arg(&test.path).status().expect("it runs").success());

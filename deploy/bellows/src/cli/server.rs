@@ -38,9 +38,6 @@ pub(super) enum ServerCommand {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
-    // For `ExecStopPost=` in the agent's unit.
-    #[command(hide = true)]
-    LeaveServiceCgroup,
     // These hidden commands are dispatched in `run_before_parsing` too.
     #[command(name = "runtime-launcher", hide = true)]
     RuntimeLauncher,
@@ -109,7 +106,6 @@ pub(super) fn dispatch(command: ServerCommand, root: fn() -> clap::Command, glob
         ServerCommand::Sim(SimCommand::Replay(arguments)) => verbs::sim_replay::run(&arguments, globals),
         ServerCommand::Bench(arguments) => run_benchmark(arguments, globals),
         ServerCommand::Local(arguments) => verbs::local::run(arguments, globals),
-        ServerCommand::LeaveServiceCgroup => crate::service_manager::leave_service_cgroup(),
         ServerCommand::Oci { arguments } => Err(oci_not_first(&arguments)),
         ServerCommand::RuntimeLauncher
         | ServerCommand::DemoApp(_)

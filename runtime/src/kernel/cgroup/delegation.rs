@@ -3,8 +3,8 @@
 //! Controllers are enabled level by level, and a cgroup that enables them for its children cannot contain processes itself (except the machine's root).
 //! So the agent never lives in a parent of its containers' cgroups. There are three cases:
 //! - The agent runs anywhere, usually in the cgroup of its service. Containers have their own tree at the root.
-//! - systemd delegated a cgroup and started the agent in a leaf below it (`DelegateSubgroup=`). Containers get other cgroups beside that leaf. The
-//!   units of earlier releases do that; [`super::relocation`] says why today's does not.
+//! - systemd delegated a cgroup and started the agent in a leaf below it (`DelegateSubgroup=`). Containers get other cgroups beside that leaf.
+//!   The agent's own unit avoids that: systemd 258 and newer cannot restart such a service while containers run.
 //! - The agent runs at the root of a container's cgroup namespace. All processes there are moved into a leaf.
 
 use std::fs;
@@ -63,17 +63,15 @@ fn controllers(dir: &Path) -> Result<String, CgroupError> {
     Ok(all.map(|name| format!("+{name}")).collect::<Vec<_>>().join(" "))
 }
 
-/// Repeats until no process is left, because processes fork meanwhile. Returns how many it found.
-pub fn move_processes(dir: &Path, to: &Path) -> Result<usize, CgroupError> {
+/// Repeats until no process is left, because processes fork meanwhile.
+fn move_processes(dir: &Path, to: &Path) -> Result<(), CgroupError> {
     const MAX_PASSES: u32 = 100;
     let procs = to.join("cgroup.procs");
-    let mut found = 0;
     for _ in 0..MAX_PASSES {
         let pids = tree::pids(dir)?;
         if pids.is_empty() {
             break;
         }
-        found += pids.len();
         for pid in pids {
             match tree::write(&procs, &pid.to_string()) {
                 Err(CgroupError::Write { source, .. }) if has_exited(&source) => {}
@@ -82,7 +80,7 @@ pub fn move_processes(dir: &Path, to: &Path) -> Result<usize, CgroupError> {
         }
     }
     match tree::raw_pids(dir)? {
-        left if left.is_empty() => Ok(found),
+        left if left.is_empty() => Ok(()),
         pids => Err(CgroupError::Occupied { path: dir.to_owned(), pids }),
     }
 }

@@ -10,7 +10,6 @@ mod error;
 pub mod favordynmods;
 mod lookup;
 mod probe;
-mod relocation;
 mod swap;
 #[cfg(test)]
 mod tests;
@@ -23,7 +22,6 @@ pub use container::{ContainerCgroup, JoinMethod};
 pub use error::CgroupError;
 pub use lookup::{base_of_group, group_of_process};
 pub use probe::{clone_into, controller, device_list, freezer};
-pub use relocation::leave_service;
 #[cfg(feature = "weakened-launcher")]
 pub use v1::find as hierarchy_of;
 pub use visible::{VisibleController, visible_controllers};

@@ -119,16 +119,3 @@ fn request_reclaim(path: &Path, value: &str) -> Result<(), CgroupError> {
 fn stat_value(stat: &str, key: &str) -> u64 {
     stat.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse().ok()).unwrap_or(0)
 }
-
-/// Moves the ban on swap from a node's v2 cgroup, where earlier releases set it, to each container. The node's is lifted last, so that no
-/// container can swap in between, also after a crash.
-pub(super) fn move_ban_to_containers(node: &Path) -> Result<(), CgroupError> {
-    let limit = node.join(SWAP_MAX);
-    if !tree::exists(&limit)? || ControlFile::reading(limit.clone())?.text()?.trim() != "0" {
-        return Ok(());
-    }
-    for name in tree::children(node)? {
-        MemoryController::V2(node.join(name)).forbid_swap()?;
-    }
-    tree::write(&limit, "max")
-}

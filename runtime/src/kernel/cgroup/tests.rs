@@ -142,22 +142,18 @@ fn a_failed_freeze_is_undone_and_the_next_container_starts_thawed() {
 }
 
 #[test]
-fn the_ban_on_swap_moves_from_the_node_to_its_containers_once() {
+fn the_ban_on_swap_is_written_once_for_a_container() {
     let fake = v2();
-    let limits = || ["", "s3/"].map(|dir| fake.read(&format!("bellows/n1/{dir}memory.swap.max")));
-    fake.write("bellows/n1/memory.swap.max", "0\n");
-    fake.write("bellows/n1/s3/memory.swap.max", "");
-    NodeCgroup::prepare(fake.root(), "bellows/n1", None, None).expect("prepared");
-    assert_eq!(limits(), ["max", "0"]);
+    let limit = || fake.read("bellows/n1/s3/memory.swap.max");
     fake.write("bellows/n1/s3/memory.swap.max", "8");
     let cgroups = NodeCgroup::prepare(fake.root(), "bellows/n1", None, None).expect("prepared");
     let group = cgroups.group("s3").expect("a group");
-    assert_eq!(limits(), ["max", "8"], "a container in standby keeps its swap");
+    assert_eq!(limit(), "8", "a container in standby keeps its swap");
     group.set_startup_limits(&ContainerLimits::default()).expect("limits");
-    assert_eq!(limits(), ["max", "0"]);
+    assert_eq!(limit(), "0");
     fake.write("bellows/n1/s3/memory.swap.max", "");
     group.set_startup_limits(&ContainerLimits::default()).expect("limits");
-    assert_eq!(limits(), ["max", ""], "known to be forbidden");
+    assert_eq!(limit(), "", "known to be forbidden");
 }
 
 #[test]

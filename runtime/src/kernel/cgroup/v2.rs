@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use super::disk::BlockDevice;
-use super::swap::{self, MemoryController};
+use super::swap::MemoryController;
 use super::tree::{self, ControlFile, ControlPath};
 use super::{Capacity, CgroupError, delegation, devices};
 use crate::kernel::optional::if_it_works;
@@ -62,7 +62,6 @@ impl NodeCgroupV2 {
             tree::write(&dir.join("cpu.max"), &quota(capacity.cpu_milli))?;
             tree::write(&dir.join("memory.max"), &capacity.memory_bytes.to_string())?;
         }
-        swap::move_ban_to_containers(&dir)?;
         Ok(dir)
     }
 

@@ -14,8 +14,8 @@ use netlink_packet_core::NLM_F_REQUEST;
 pub use changes::RuleChanges;
 pub use expression::{ConstantSet, Expression, HeaderField, KeyType, MetaKey};
 pub use read::{
-    Chain, EncodedRules, KernelRule, active_table_handle, chains, chains_of, encoded_rules, has_chain, has_table,
-    keys_of, rules_of, rules_of_chain,
+    Chain, EncodedRules, KernelRule, active_table_handle, chains, chains_of, encoded_rules, has_table, keys_of,
+    rules_of, rules_of_chain,
 };
 pub use transaction::{FailedTransaction, Hook, Transaction};
 

@@ -5,8 +5,8 @@ use std::ffi::CStr;
 use std::io;
 
 use netlink_bindings::nftables::{
-    ChainAttrs, PushChainAttrs, PushRuleAttrs, PushSetelemListAttrs, PushTableAttrs, RuleAttrs, SetelemListAttrs,
-    TableAttrs, TableFlags, VerdictCode,
+    ChainAttrs, PushRuleAttrs, PushSetelemListAttrs, PushTableAttrs, RuleAttrs, SetelemListAttrs, TableAttrs,
+    TableFlags, VerdictCode,
 };
 use netlink_packet_core::NLM_F_DUMP;
 
@@ -26,8 +26,6 @@ pub struct Chain {
     pub filters_input: bool,
     /// A base chain for forwarded packets.
     pub filters_forwarded: bool,
-    /// A base chain that translates the source addresses of leaving packets, as programs with containers or virtual machines use.
-    pub translates_sources: bool,
 }
 
 #[derive(Debug)]
@@ -57,11 +55,6 @@ pub fn active_table_handle(socket: &Netlink, table: &str) -> io::Result<Option<u
 fn get_table(socket: &Netlink, table: &str) -> io::Result<Option<Vec<u8>>> {
     let name = PushTableAttrs::new(Vec::new()).push_name_bytes(table.as_bytes());
     socket.get(&request(libc::NFT_MSG_GETTABLE, 0, INET, &name.end_nested()))
-}
-
-pub fn has_chain(socket: &Netlink, table: &str, chain: &str) -> io::Result<bool> {
-    let name = PushChainAttrs::new(Vec::new()).push_table_bytes(table.as_bytes()).push_name_bytes(chain.as_bytes());
-    Ok(socket.get(&request(libc::NFT_MSG_GETCHAIN, 0, INET, &name.end_nested()))?.is_some())
 }
 
 /// Returns the chains of all tables.
@@ -138,7 +131,6 @@ fn parse_chain(message: &[u8]) -> Chain {
         drops_by_default,
         filters_input: is_at(libc::NF_INET_LOCAL_IN),
         filters_forwarded: is_at(libc::NF_INET_FORWARD),
-        translates_sources: is_at(libc::NF_INET_POST_ROUTING) && chain.get_type().is_ok_and(|kind| kind == c"nat"),
     }
 }
 
@@ -152,6 +144,8 @@ fn invalid(error: impl std::fmt::Display) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use netlink_bindings::nftables::PushChainAttrs;
+
     use super::*;
 
     fn base_chain(policy: u32) -> Vec<u8> {

@@ -42,7 +42,7 @@ fn containers_with_egress_need_no_other_program() {
     assert_eq!(runtime.reap(&spec.id).expect("reaped").exit, ContainerExit::Code(7));
     runtime.forget(&spec.id).expect("forgotten");
     let socket = open_socket().expect("a socket");
-    assert!(chains(&socket).expect("chains").iter().any(|chain| chain.translates_sources));
+    assert!(chains(&socket).expect("chains").iter().any(|chain| chain.name == "translate"));
     runtime.shutdown().expect("shut down");
     assert_eq!(chains(&socket).expect("chains"), []);
 }

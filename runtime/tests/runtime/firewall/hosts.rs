@@ -5,13 +5,12 @@ use std::io::Read;
 use std::net::{TcpListener, TcpStream, UdpSocket};
 
 use super::neighbours::{inside, ip, neighbour};
-use super::released::EGRESS;
 use super::*;
 use crate::support::{test_timeout, wait_until};
 
 const PUBLIC: &str = "192.0.2.7";
 const PRIVATE: &str = "203.0.113.7";
-/// The recorded rules give it egress.
+/// [`with_egress`] gives it egress.
 const REPLICA: &str = "10.77.16.34";
 
 pub struct Hosts {
@@ -125,22 +124,6 @@ fn bridged_packets_pass() {
     inside(&hosts.private, || ip(&format!("route add {PUBLIC} dev eth0")));
     let _firewall = with_egress();
     wait_until("the bridge forwards", || arrives(&hosts.public, &hosts.private, PRIVATE));
-}
-
-#[test]
-fn an_upgrade_ends_the_routing_that_the_release_turned_on() {
-    let hosts = Hosts::new();
-    let docker = "table ip nat { chain POSTROUTING { type nat hook postrouting priority 100; ip saddr 172.17.0.0/16 masquerade; }\n}";
-    for (other_program, stays_router) in [("", false), (docker, true)] {
-        set_forwarding(true);
-        nft(&format!("{}\n{other_program}", EGRESS.listed));
-        assert!(hosts.routes_for_neighbours());
-        drop(open(SUBNET));
-        let firewall = open(SUBNET);
-        assert!(hosts.has_egress());
-        assert_eq!(hosts.routes_for_neighbours(), stays_router);
-        firewall.remove().expect("removed");
-    }
 }
 
 #[test]

@@ -1,15 +1,15 @@
 //! The firewall against the kernel. Each test has a network namespace of its own, and looks at the rules with `nft`, as an operator would.
 
 mod bare;
+mod expected;
 mod firewalld;
 mod hosts;
 mod iptables;
 mod lifecycle;
 mod neighbours;
-mod released;
 mod sysctls;
+mod takeover;
 mod targets;
-mod upgrade;
 
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -19,7 +19,6 @@ use bellows_runtime::net_for_tests::Firewall;
 use bellows_runtime::spec::EgressTarget;
 use bellows_testkit::{isolation, needs};
 
-/// The subnet of the recorded rules with egress.
 const SUBNET: &str = "10.77.16.0/20";
 
 fn own_network_with_nft() {
@@ -52,6 +51,27 @@ fn replica(last_byte: u8) -> Ipv4Addr {
 
 fn target(first: [u8; 4], prefix: u8, ports: &[u16]) -> EgressTarget {
     EgressTarget { first: first.into(), prefix, ports: ports.to_vec() }
+}
+
+/// Gives replica 33 ranges, replica 34 ranges with ports, and replica 35 all egress.
+fn allow_targets(firewall: &Firewall) {
+    set_forwarding(true);
+    let ranges = [
+        target([192, 0, 2, 7], 32, &[]),
+        target([192, 0, 2, 0], 24, &[]),
+        target([198, 51, 100, 64], 26, &[]),
+        target([10, 0, 0, 0], 8, &[]),
+        target([128, 0, 0, 0], 1, &[]),
+        target([0, 0, 0, 0], 0, &[]),
+    ];
+    firewall.set_egress_targets(replica(33), &ranges).expect("allowed");
+    let ports = [
+        target([192, 0, 2, 7], 32, &[443]),
+        target([172, 16, 0, 0], 12, &[443, 80, 81, 65535]),
+        target([0, 0, 0, 0], 0, &[53, 53]),
+    ];
+    firewall.set_egress_targets(replica(34), &ports).expect("allowed");
+    firewall.set_egress(replica(35), true).expect("allowed");
 }
 
 /// Runs a program that must succeed, and returns its output.

@@ -1,4 +1,4 @@
-//! Replicas that may reach only some destinations. Their rules differ from those of release 5684883, so these tests compare which packets pass.
+//! Replicas that may reach only some destinations.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -12,14 +12,13 @@ use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketType, rec
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
 use super::neighbours::{inside, ip, neighbour};
-use super::released::{TARGETS, allow_targets};
 use super::*;
 
 const TCP: u8 = 6;
 const UDP: u8 = 17;
-/// Every replica in the recorded rules may reach this port.
+/// Every replica of [`allow_targets`] may reach this port.
 const ALWAYS_ALLOWED: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 7), 443);
-/// Inside and beside the recorded ranges. The last one is forbidden for all.
+/// Inside and beside their ranges. The last one is forbidden for all.
 const ADDRESSES: [&str; 6] =
     ["192.0.2.8", "172.15.255.255", "172.16.0.1", "172.31.255.254", "172.32.0.1", "169.254.7.7"];
 const PORTS: [u16; 7] = [53, 79, 80, 81, 443, 444, 65535];
@@ -92,8 +91,14 @@ fn stay_on_this_cpu() {
     sched_setaffinity(None, &cpus).expect("a thread may choose its CPU");
 }
 
+fn packets(protocols: &[u8], addresses: &[&str], ports: &[u16]) -> BTreeSet<(u8, SocketAddrV4)> {
+    let addresses = addresses.iter().map(|text| text.parse().expect("an address"));
+    let destinations = addresses.flat_map(|ip| ports.iter().map(move |port| SocketAddrV4::new(ip, *port)));
+    destinations.flat_map(|to| protocols.iter().map(move |protocol| (*protocol, to))).collect()
+}
+
 #[test]
-fn the_same_packets_pass_as_with_the_release() {
+fn only_packets_to_the_targets_pass() {
     needs::programs(&["ip"]);
     own_network_with_nft();
     set_forwarding(true);
@@ -106,23 +111,20 @@ fn the_same_packets_pass_as_with_the_release() {
     let senders = [33, 34, 35].map(|last_byte| Sender::new(last_byte, &machine));
     let reach = || senders.each_ref().map(Sender::reach);
 
-    nft(TARGETS.listed);
-    let released = reach();
-    // Three protocols, six addresses and seven ports. With ports: two protocols, port 53 of six addresses, four ports of two, and one of one.
-    assert_eq!(released.each_ref().map(BTreeSet::len), [3 * 6 * 7, 2 * (6 + 4 * 2 + 1), 3 * 6 * 7]);
+    let reachable = [&ADDRESSES[..5], &["192.0.2.7"]].concat();
+    let everything = |sender: &Sender| packets(&[sender.sockets[0].0, TCP, UDP], &reachable, &PORTS);
+    let mut with_ports = packets(&[TCP, UDP], &reachable, &[53]);
+    with_ports.extend(packets(&[TCP, UDP], &["172.16.0.1", "172.31.255.254"], &[80, 81, 443, 65535]));
+    with_ports.extend(packets(&[TCP, UDP], &["192.0.2.7"], &[443]));
+    let expected = [everything(&senders[0]), with_ports, everything(&senders[2])];
 
+    allow_targets(&open(SUBNET));
+    assert_eq!(reach(), expected, "for new replicas");
     let firewall = open(SUBNET);
-    assert_eq!(reach(), released, "after an upgrade");
-    firewall.remove().expect("removed");
-    drop(firewall);
-
-    let firewall = open(SUBNET);
-    allow_targets(&firewall);
-    assert_eq!(reach(), released, "for new replicas");
+    assert_eq!(reach(), expected, "after a takeover");
 
     firewall.set_egress_targets(replica(34), &[target([192, 0, 2, 7], 32, &MANY_PORTS)]).expect("allowed");
-    let allowed = [80, 443].map(|port| SocketAddrV4::new(*ALWAYS_ALLOWED.ip(), port));
-    assert_eq!(senders[1].reach(), allowed.into_iter().flat_map(|to| [(TCP, to), (UDP, to)]).collect());
+    assert_eq!(senders[1].reach(), packets(&[TCP, UDP], &["192.0.2.7"], &[80, 443]));
 }
 
 #[test]

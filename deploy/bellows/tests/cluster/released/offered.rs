@@ -51,7 +51,9 @@ fn offers(path: &str, rest: &str) -> Vec<String> {
 }
 
 pub fn commands_and_flags_are_still_there(release: Release) {
-    let released = commands(&release.text("offered/cli.fish.zst"));
+    let mut released = commands(&release.text("offered/cli.fish.zst"));
+    // This command was hidden. Only the agent's unit ran it, and that ignores its failure.
+    released.retain(|offer| !offer.contains("leave-service-cgroup"));
     assert!(released.len() >= 550 && released.contains("image load --name VALUE"), "{released:#?}");
     assert_all_there(&released, &commands(&output_of(&["completions", "fish"])));
 }

@@ -206,7 +206,7 @@ fn damage_that_a_check_has_found_is_not_shared_again() -> TestResult {
 }
 
 #[test]
-fn a_tree_of_an_earlier_release_stays_usable() -> TestResult {
+fn a_tree_without_layers_stays_usable() -> TestResult {
     let test = TestStore::new()?;
     let root = pull(&test, &release("1"), 2)?;
     fs::remove_dir_all(root.with_file_name("layers"))?;

@@ -5,11 +5,10 @@ use std::net::UdpSocket;
 use std::thread;
 
 use super::neighbours::{inside, neighbour};
-use super::released::TARGETS;
 use super::*;
 
 const TAKEOVERS: usize = 30;
-/// The recorded rules let 10.77.16.34 reach this port, and no other port of the machine.
+/// [`allow_targets`] lets 10.77.16.34 reach this port, and no other port of the machine.
 const ALLOWED: &str = "192.0.2.7:443";
 const FORBIDDEN: &str = "192.0.2.7:444";
 
@@ -20,11 +19,19 @@ fn bind(address: &str) -> UdpSocket {
 }
 
 #[test]
+fn a_table_is_taken_over_unchanged() {
+    own_network_with_nft();
+    allow_targets(&open(SUBNET));
+    let before = listed();
+    let _firewall = open(SUBNET);
+    assert_eq!(listed(), before);
+}
+
+#[test]
 fn a_takeover_neither_opens_nor_cuts_traffic() {
     needs::programs(&["ip"]);
     own_network_with_nft();
-    set_forwarding(true);
-    nft(TARGETS.listed);
+    allow_targets(&open(SUBNET));
     let replica = neighbour("bw0a4d10220000", "10.77.16.34");
     let machine = neighbour("uplink", "192.0.2.7");
     let [allowed, forbidden] = inside(&machine, || [ALLOWED, FORBIDDEN].map(bind));
