@@ -12,7 +12,7 @@ use super::http1::{self, Circumstances, ForwardedMessage};
 use super::hyper_reader::{FramedMessage, ReadingEnd};
 use crate::http1::framing::BodyFraming;
 use crate::http2::body::{H1ToH2Body, H2ToH1Body};
-use crate::http2::header::{self, ClientVersion};
+use crate::http2::header;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
@@ -128,8 +128,7 @@ pub(super) fn check_response_from_app(notation: &[u8], circumstances: Circumstan
         let receive = async {
             let (parts, stream) = response.await.ok()?.into_parts();
             has_body = !circumstances.head_request && !matches!(parts.status.as_u16(), 204 | 304);
-            let client = ClientVersion { head_request: circumstances.head_request, http10: false };
-            let body = H2ToH1Body::of_response(&parts, client, stream.is_end_stream());
+            let body = H2ToH1Body::of_response(&parts, circumstances.head_request, stream.is_end_stream());
             read_text(body, stream, circumstances.piece, &mut text).await
         };
         beside(connection, receive).await
@@ -176,7 +175,7 @@ pub(super) fn check_request_to_app(request: &ForwardedMessage) {
     let send = async {
         let (mut sender, connection) = h2::client::handshake(client).await.expect("a handshake");
         let (_response, stream) =
-            sender.send_request(parsed.message.0, parsed.body.is_complete()).expect("a valid request");
+            sender.send_request(parsed.message, parsed.body.is_complete()).expect("a valid request");
         tokio::join!(connection, send_body(parsed.body, stream, &request.text[parsed.length..]))
     };
     let serve = async {

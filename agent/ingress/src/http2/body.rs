@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, response};
 
-use super::header::{self, ClientVersion};
+use super::header;
 use crate::http1::framing::BodyFraming;
 
 /// A message received in frames and read as text.
@@ -26,10 +26,10 @@ impl H2ToH1Body {
     }
 
     /// Starts with the header of a final response. `complete` if its stream has ended.
-    pub(crate) fn of_response(response: &response::Parts, client: ClientVersion, complete: bool) -> Self {
-        let (header, chunked) = header::response_text(response, client, complete);
+    pub(crate) fn of_response(response: &response::Parts, head_request: bool, complete: bool) -> Self {
+        let (header, chunked) = header::response_text(response, head_request, complete);
         // Data that the app sends nevertheless would follow the end of the response.
-        Self::new(header, chunked, complete || client.head_request || header::has_no_body(response.status))
+        Self::new(header, chunked, complete || head_request || header::has_no_body(response.status))
     }
 
     /// Appends the header of an interim response.

@@ -54,16 +54,8 @@ fn write_cookies(headers: &HeaderMap, text: &mut Vec<u8>) {
     }
 }
 
-/// How the client reads the response.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct ClientVersion {
-    pub(crate) head_request: bool,
-    /// Such a client does not understand chunks. Only nodes of earlier releases forward requests as HTTP/1.0.
-    pub(crate) http10: bool,
-}
-
 /// Returns a response's header as text, and whether its body follows in chunks. `complete` if the response has no body.
-pub(crate) fn response_text(response: &response::Parts, client: ClientVersion, complete: bool) -> (Vec<u8>, bool) {
+pub(crate) fn response_text(response: &response::Parts, head_request: bool, complete: bool) -> (Vec<u8>, bool) {
     let status = response.status;
     let mut text = Vec::with_capacity(512);
     text.extend_from_slice(b"HTTP/1.1 ");
@@ -71,10 +63,10 @@ pub(crate) fn response_text(response: &response::Parts, client: ClientVersion, c
     text.push(b' ');
     text.extend_from_slice(status.canonical_reason().unwrap_or_default().as_bytes());
     text.extend_from_slice(b"\r\n");
-    let without_body = client.head_request || has_no_body(status);
+    let without_body = head_request || has_no_body(status);
     let grpc = is_grpc(&response.headers);
     let sized = response.headers.contains_key(CONTENT_LENGTH);
-    let chunked = !without_body && !complete && !client.http10 && (!sized || grpc);
+    let chunked = !without_body && !complete && (!sized || grpc);
     for (name, value) in &response.headers {
         let replaced = chunked && name == CONTENT_LENGTH;
         if !replaced && !is_hop_by_hop(name.as_str().as_bytes()) {
@@ -134,7 +126,7 @@ pub(crate) fn check_target(host: &str, path: &str) -> Result<(), InvalidRequest>
     if valid_host && valid_path { Ok(()) } else { Err(InvalidRequest { status: 400, reason }) }
 }
 
-pub(crate) fn parse_request(text: &[u8]) -> ParseResult<(Request<()>, ClientVersion)> {
+pub(crate) fn parse_request(text: &[u8]) -> ParseResult<Request<()>> {
     const MALFORMED: &str = "the header of a request is malformed";
     let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
     let mut parsed = httparse::Request::new(&mut fields);
@@ -142,7 +134,6 @@ pub(crate) fn parse_request(text: &[u8]) -> ParseResult<(Request<()>, ClientVers
         return Ok(None);
     };
     let method = Method::from_bytes(parsed.method.unwrap_or_default().as_bytes()).map_err(|_| malformed(MALFORMED))?;
-    let client = ClientVersion { head_request: method == Method::HEAD, http10: parsed.version == Some(0) };
     let (mut headers, framing) = parse_fields(parsed.headers)?;
     let host = headers.remove(HOST);
     let authority = host.as_ref().and_then(|host| host.to_str().ok()).filter(|host| !host.is_empty());
@@ -154,7 +145,7 @@ pub(crate) fn parse_request(text: &[u8]) -> ParseResult<(Request<()>, ClientVers
     // The ingress accepts trailers itself, whatever the client supports.
     headers.insert(TE, HeaderValue::from_static("trailers"));
     *request.headers_mut() = headers;
-    Ok(Some(ParsedHeader { length, body: framing.unwrap_or(BodyFraming::NONE), message: (request, client) }))
+    Ok(Some(ParsedHeader { length, body: framing.unwrap_or(BodyFraming::NONE), message: request }))
 }
 
 pub(crate) fn parse_response(text: &[u8], head_request: bool) -> ParseResult<Response<()>> {
@@ -224,9 +215,9 @@ mod tests {
         let expected =
             "POST /x?y HTTP/1.1\r\nhost: a.example\r\ncookie: a=1; b=2\r\ntransfer-encoding: chunked\r\n\r\n";
         assert_eq!((String::from_utf8_lossy(&text).as_ref(), chunked), (expected, true));
-        let ParsedHeader { length, body, message: (request, client) } =
+        let ParsedHeader { length, body, message: request } =
             parse_request(&text).expect("well-formed").expect("complete");
-        assert_eq!((length, body, client.head_request), (text.len(), BodyFraming::CHUNKED, false));
+        assert_eq!((length, body, request.method()), (text.len(), BodyFraming::CHUNKED, &Method::POST));
         assert_eq!(
             (request.uri().to_string().as_str(), request.headers()["te"].as_bytes()),
             ("http://a.example/x?y", &b"trailers"[..])
@@ -242,7 +233,7 @@ mod tests {
             response = if length { response.header("content-length", "5") } else { response };
             response = if grpc { response.header("content-type", "application/grpc+proto") } else { response };
             let (parts, ()) = response.body(()).expect("a response").into_parts();
-            response_text(&parts, ClientVersion::default(), false).1
+            response_text(&parts, false, false).1
         };
         assert_eq!([of(false, false), of(true, false), of(true, true)], [true, false, true]);
         let trailers = parse_trailers(b"grpc-status: 0\r\n\r\n").expect("well-formed");

@@ -10,7 +10,7 @@ use h2::client::{ResponseFuture, SendRequest};
 use h2::{Reason, RecvStream};
 
 use super::body::{H1ToH2Body, H2ToH1Body, poll_each};
-use super::header::{self, ClientVersion, ParsedHeader};
+use super::header::{self, ParsedHeader};
 use super::pool::StreamSlot;
 use crate::connections::deadline;
 use crate::connections::deadline::{CloseMode, Deadline, Expiring};
@@ -19,7 +19,7 @@ use crate::connections::stream::ByteStream;
 pub(crate) struct UpstreamH2Stream {
     request: RefCell<RequestState>,
     response: RefCell<ResponseState>,
-    client: Cell<ClientVersion>,
+    head_request: Cell<bool>,
     /// The app reported that it did not process the request.
     refused: Cell<bool>,
     closed: Cell<bool>,
@@ -49,7 +49,7 @@ impl UpstreamH2Stream {
         let stream = Rc::new(Self {
             request: RefCell::new(RequestState::Header(Vec::new(), connection)),
             response: RefCell::new(ResponseState::NotRequested),
-            client: Cell::default(),
+            head_request: Cell::new(false),
             refused: Cell::new(false),
             closed: Cell::new(false),
             deadline: Deadline::default(),
@@ -80,11 +80,11 @@ impl UpstreamH2Stream {
                 ResponseState::Header(_, text) if !text.is_empty() => return Poll::Ready(Ok(text.read(into))),
                 ResponseState::Header(future, text) => {
                     if let Poll::Ready(Some(interim)) = future.poll_informational(cx) {
-                        text.push(header::response_text(&interim?.into_parts().0, self.client.get(), false).0);
+                        text.push(header::response_text(&interim?.into_parts().0, self.head_request.get(), false).0);
                         continue;
                     }
                     let (parts, stream) = ready!(std::pin::Pin::new(future).poll(cx))?.into_parts();
-                    let text = H2ToH1Body::of_response(&parts, self.client.get(), stream.is_end_stream());
+                    let text = H2ToH1Body::of_response(&parts, self.head_request.get(), stream.is_end_stream());
                     *response = ResponseState::Body(text, stream);
                 }
                 ResponseState::Body(text, stream) => {
@@ -123,10 +123,10 @@ impl UpstreamH2Stream {
                 // Without a request no response will come, so the stream ends at once.
                 let parsed = header::parse_request(received).inspect_err(|_| self.closed.set(true))?;
                 let Some(parsed) = parsed else { return Poll::Ready(Ok(text.len())) };
-                let ParsedHeader { length, body: framing, message: (message, client) } = parsed;
+                let ParsedHeader { length, body: framing, message } = parsed;
+                self.head_request.set(message.method() == http::Method::HEAD);
                 let sent = connection.send_request(message, framing.is_complete());
                 let (response, stream) = sent.map_err(io::Error::other)?;
-                self.client.set(client);
                 *self.response.borrow_mut() = ResponseState::Header(response, H2ToH1Body::default());
                 *request = match framing.is_complete() {
                     true => RequestState::Sent(Some(stream)),
