@@ -92,10 +92,6 @@ pub(crate) struct LeaderGreeting {
     pub(crate) session: SessionId,
     /// Zero: use the default interval.
     pub(crate) heartbeat: Duration,
-    /// The leader understands reports about volumes.
-    pub(crate) wants_volumes: bool,
-    /// The leader understands heartbeats with a summary.
-    pub(crate) wants_summaries: bool,
     pub(crate) sender: SessionSender,
 }
 

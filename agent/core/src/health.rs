@@ -49,7 +49,7 @@ pub struct Check {
     /// Consecutive failures that make it fail.
     #[serde(rename = "failures")]
     pub failures: u32,
-    /// Absent in the journals of earlier releases.
+    /// `None` counts as [`CheckKind::Http`].
     #[serde(rename = "kind", default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<CheckKind>,
     /// Set for a service with `like_docker`.

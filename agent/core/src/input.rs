@@ -241,7 +241,6 @@ pub struct RunSpec {
     /// Set for a service with `like_docker`. Neither `ready_port` nor the readiness check decide alone then.
     #[serde(rename = "docker", default, skip_serializing_if = "Option::is_none")]
     pub docker: Option<Box<crate::docker::DockerRunSpec>>,
-    /// Earlier releases did not store it. The live agent takes it from the whole spec then.
     #[serde(rename = "memory", default, skip_serializing_if = "MemoryTerms::is_default")]
     pub memory: Box<MemoryTerms>,
 }

@@ -72,14 +72,14 @@ pub enum Record {
         /// The previous order when the agent stops the replica by itself.
         #[serde(rename = "obeyed")]
         order: LastOrder,
-        /// Set when the stop signal waits for the end of a job. Earlier releases ignore it, and send the signal at once.
+        /// Set when the stop signal waits for the end of a job.
         #[serde(rename = "after_job", default, skip_serializing_if = "Option::is_none")]
         after_job: Option<JobDeadline>,
         /// Set when the stop signal of a long stop has been sent: how long the process will have run when it is killed.
         #[serde(rename = "kill_uptime", default, skip_serializing_if = "Option::is_none")]
         kill_uptime: Option<Millis>,
     },
-    /// The replica is in standby, or has been. Earlier releases cannot read it.
+    /// The replica is in standby, or has been.
     #[serde(rename = "Standby")]
     Standby {
         #[serde(rename = "replica")]

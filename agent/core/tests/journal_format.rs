@@ -182,9 +182,8 @@ fn attempts_and_ends() {
     );
 }
 
-/// Fields that the first releases did not write.
 #[test]
-fn lines_without_later_fields() {
+fn lines_without_optional_fields() {
     let spec = r#"{"image":"","resources":{"cpu":0,"memory":0},"ready_port":null,"stop_grace":0,"when_cut_off":"KeepRunning"}"#;
     assert_eq!(serde_json::from_str::<RunSpec>(spec).expect("it can be read"), RunSpec::default());
     let ended = r#"{"exit":"Unknown","why":{"code":"","text":""},"at":0}"#;

@@ -9,7 +9,7 @@ use bellows_proto::node::call_reply::Body;
 use bellows_proto::node::{VolumeCall, VolumeOperation, VolumeSize};
 use bellows_proto::types::{Input, input::Part};
 use bellows_registry::blocking;
-use bellows_types::volume::{HeldVolume, VolumeAction, VolumeFileState, VolumeLabel};
+use bellows_types::volume::{HeldVolume, VolumeAction, VolumeLabel};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
 
@@ -76,9 +76,6 @@ impl VolumeWork {
         let Ok(operation) = VolumeOperation::try_from(self.call.operation) else { return Err(unknown) };
         match operation {
             VolumeOperation::Unspecified => return store.measure_one(&label.key, None).map(Some),
-            VolumeOperation::Ensure | VolumeOperation::Remove | VolumeOperation::Import => {
-                return self.run_without_id(store, operation);
-            }
             VolumeOperation::Export => return store.export(label, &self.output, cancellation).map(|()| None),
             VolumeOperation::Send => return store.send(label, self.output.writer(), cancellation).map(|()| None),
             VolumeOperation::Receive => store.stage(label, size, (StreamFormat::Move, self.input), cancellation)?,
@@ -89,29 +86,6 @@ impl VolumeWork {
             return Ok(None);
         }
         store.measure_one(&label.key, Some(label.generation)).map(Some)
-    }
-
-    /// Runs an operation of released controllers.
-    fn run_without_id(
-        self,
-        store: &VolumeStore,
-        operation: VolumeOperation,
-    ) -> Result<Option<HeldVolume>, VolumeError> {
-        let label = &VolumeLabel { key: self.label.key, ..VolumeLabel::default() };
-        let (cancellation, size) = (&self.cancellation, Bytes(self.call.size_bytes));
-        store.require_plain(&label.key)?;
-        match operation {
-            VolumeOperation::Remove => {
-                let removal = VolumeAction::Delete { state: VolumeFileState::Active };
-                return store.apply(label, removal, cancellation).map(|()| None);
-            }
-            VolumeOperation::Import => store.import(label, size, self.input, cancellation)?,
-            _ => {
-                store.apply(label, VolumeAction::Create { size }, cancellation)?;
-                store.apply(label, VolumeAction::Grow { size }, cancellation)?;
-            }
-        }
-        store.measure_one(&label.key, None).map(Some)
     }
 }
 

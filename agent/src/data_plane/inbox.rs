@@ -114,7 +114,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 fn add_counts(sum: &mut AppStatistics, more: AppStatistics) {
     add_buckets(&mut sum.responses, &more.responses);
-    add_buckets(&mut sum.latencies, &more.latencies);
     add_buckets(&mut sum.fine_latencies, &more.fine_latencies);
     sum.latency_sum_us = sum.latency_sum_us.saturating_add(more.latency_sum_us);
     sum.refused_calls = sum.refused_calls.saturating_add(more.refused_calls);

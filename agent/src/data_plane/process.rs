@@ -140,7 +140,7 @@ impl IngressHandle {
             let Received { message, descriptors, .. } = self.0.socket.receive::<FromIngress>()?.ok_or_else(ended)?;
             match message.body {
                 Some(Report::Hello(hello)) => (greeting.hello, greeting.log) = (hello, descriptors.into_iter().next()),
-                // Closes the listeners of a later version that this one cannot serve.
+                // Closes listeners of an unknown kind.
                 Some(Report::Listener(listener)) => greeting.listeners.extend(
                     listener_from_wire(listener).map(|role| (role, descriptors.into_iter().map(Into::into).collect())),
                 ),

@@ -208,7 +208,7 @@ impl Driver {
     /// Returns `None` also for a session that has ended, because its reports are not sent.
     fn packer(&mut self, fence: Fence, session: SessionId) -> Option<&mut ReportPacker> {
         let is_live = self.live_session() == Some((session, fence));
-        self.connection.packer.as_mut().filter(|_| is_live)
+        is_live.then_some(&mut self.connection.packer)
     }
 
     fn send_hello(

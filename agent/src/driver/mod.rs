@@ -39,9 +39,9 @@ use crate::replicas::mounts::ReplicaMounts;
 use crate::replicas::pending_freezes::PendingFreezes;
 use crate::replicas::port_watcher::PortWatcher;
 use crate::replicas::swap_outs::SwapOuts;
+use crate::state_dir::StateDir;
 use crate::state_dir::journal::{Journal, JournalError};
 use crate::state_dir::spec_store::SpecStore;
-use crate::state_dir::{StateDir, StateVersion};
 use crate::wire::convert::{OrderBatch, run_spec};
 
 /// Interval of measurements until a leader has set one.
@@ -98,11 +98,10 @@ pub(crate) struct Driver {
 pub(crate) struct LeaderConnection {
     stream: Option<(SessionId, Fence, SessionSender)>,
     interval: Option<Duration>,
-    wants_volumes: bool,
     /// The latest one of this session.
     shutdown: Option<ShutdownProgress>,
-    /// `None` for a leader that needs complete heartbeats.
-    packer: Option<ReportPacker>,
+    /// Knows what this session has sent.
+    packer: ReportPacker,
     /// `None` while a measurement is under way.
     next_measurement: Option<tokio::time::Instant>,
 }
@@ -197,9 +196,7 @@ impl Driver {
                 DriverEvent::KeepImages(digests) => self.images.keep(&digests),
                 DriverEvent::Draining { is_draining, shutdown } => self.take_drain_state(is_draining, shutdown),
                 DriverEvent::LinkAddressChanged => self.announce_link_address(),
-                DriverEvent::InventoryRequested => {
-                    self.connection.packer.iter_mut().for_each(ReportPacker::request_inventory)
-                }
+                DriverEvent::InventoryRequested => self.connection.packer.request_inventory(),
                 DriverEvent::Close => open = false,
                 DriverEvent::Refused(cause) => refused = Some(cause),
             }
@@ -224,9 +221,8 @@ impl Driver {
     }
 
     fn greeted(&mut self, greeting: LeaderGreeting) -> Input {
-        let LeaderGreeting { leadership, session, heartbeat, wants_volumes, wants_summaries, sender } = greeting;
-        self.connection.packer = wants_summaries.then(ReportPacker::default);
-        self.connection.wants_volumes = wants_volumes;
+        let LeaderGreeting { leadership, session, heartbeat, sender } = greeting;
+        self.connection.packer = ReportPacker::default();
         self.connection.shutdown = None;
         self.connection.stream = Some((session, leadership.fence, sender));
         self.connection.interval = (!heartbeat.is_zero()).then_some(heartbeat);
@@ -308,20 +304,9 @@ impl Driver {
         Ok(())
     }
 
-    /// An order counts too: its spec may be in the journal from before the version was lowered.
-    fn needs_latest_version(&self, record: &Record) -> bool {
-        let (Record::Spec { digest, .. } | Record::Ordered { digest, .. }) = record else {
-            return matches!(record, Record::Standby { .. });
-        };
-        self.specs.find(digest).is_some_and(|spec| StateVersion::is_needed_by(spec))
-    }
-
     fn persist(&mut self, records: Vec<Record>) -> Result<(), JournalError> {
         if records.is_empty() {
             return Ok(());
-        }
-        if !self.state_dir.version.is_raised() && records.iter().any(|record| self.needs_latest_version(record)) {
-            self.state_dir.version.raise()?;
         }
         self.journal.append(&records, &self.specs)?;
         for record in &records {

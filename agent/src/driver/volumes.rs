@@ -32,9 +32,8 @@ impl VolumeWatch {
 impl Driver {
     /// Sends a changed report. This runs after the step that answers a greeting, so a report never precedes the hello.
     pub(super) fn report_volumes(&mut self) {
-        let is_due = self.volumes.is_unsent && self.connection.wants_volumes;
         if let Some((session, fence)) =
-            self.live_session().filter(|(session, _)| is_due && self.core.session() == Some(*session))
+            self.live_session().filter(|(session, _)| self.volumes.is_unsent && self.core.session() == Some(*session))
         {
             let report = self.volumes.take_report();
             self.send(fence, session, from_agent::Body::Volumes(report));

@@ -27,7 +27,7 @@ pub(crate) const CERTIFICATE_FILE: &str = "certificate.pem";
 pub(crate) struct NodeIdentity {
     pub(crate) machine: String,
     pub(crate) node: u32,
-    /// The name with which it joined. Released agents have not stored it.
+    /// The name with which it joined. `None` if the directory has no file with it.
     pub(crate) name: Option<String>,
     /// The cluster's address range at the time of the join.
     pub(crate) range: Option<bellows_types::ClusterRange>,

@@ -9,14 +9,14 @@ use bellows_ingress::LinkChecker;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_registry::blocking;
 use bellows_types::error_chain;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::data_plane::DataPlane;
 use crate::identity::NodeIdentity;
 use crate::leader::controllers::ControllerList;
 use crate::state_dir::replace_file;
 
-/// Also replaces the five-year certificates of earlier releases.
+/// A certificate is renewed at this age, however long it is valid.
 const MAX_AGE: Duration = Duration::from_secs(30 * 86_400);
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 /// Timers stand still while a machine is suspended, and the wall clock can jump.
@@ -45,7 +45,7 @@ impl CertificateRenewal {
             }
             match self.renew().await {
                 Ok(()) => (received, has_warned) = (SystemTime::now(), false),
-                Err(status) if status.code() == Code::Unimplemented || std::mem::replace(&mut has_warned, true) => {
+                Err(status) if std::mem::replace(&mut has_warned, true) => {
                     tracing::debug!(cause = cause(&status), "the certificate of this node is not renewed yet");
                 }
                 Err(status) => {

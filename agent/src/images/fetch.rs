@@ -7,7 +7,6 @@ use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{FetchBlobRequest, LocateImageRequest};
 use bellows_proto::types::RegistryEndpoint;
 use bellows_registry::{BlobDownload, DownloadProgress, RegistryError, download_image};
-use tonic::Code;
 use tonic::transport::Channel;
 
 use super::{ImageError, Images};
@@ -42,12 +41,8 @@ impl Images {
 
     /// Returns no endpoints for a loaded image. The credentials are never written to disk.
     async fn locate(&self, digest: Digest) -> Result<Vec<RegistryEndpoint>, ImageError> {
-        match self.client(digest)?.locate_image(LocateImageRequest { digest: digest.to_string() }).await {
-            Ok(response) => Ok(response.into_inner().endpoints),
-            // The controller is from a release without registries.
-            Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
-            Err(status) => Err(ImageError::Fetch { digest, source: Box::new(status) }),
-        }
+        let located = self.client(digest)?.locate_image(LocateImageRequest { digest: digest.to_string() }).await;
+        Ok(located.map_err(|source| ImageError::Fetch { digest, source: Box::new(source) })?.into_inner().endpoints)
     }
 
     async fn fetch_from_controller(&self, download: &mut BlobDownload) -> Result<(), ImageError> {

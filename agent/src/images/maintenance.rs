@@ -65,7 +65,7 @@ impl Images {
     pub(crate) async fn collect(self: &Arc<Self>, max_age: Duration) -> Result<StoreReport, ImageError> {
         let used = self.pin_used().await?;
         let downloads = max_age.min(LAYER_CACHE_TIME);
-        // Earlier releases kept their downloads among the stored blobs.
+        // No controller collects the stored blobs of a private store.
         let collects_blobs = self.local.is_private && self.leader_sets_pins.load(Ordering::Relaxed);
         let policy = GcPolicy { trees: Some(max_age), downloads, blobs: collects_blobs.then_some(downloads) };
         let removed = self.on_disk(move |images| images.local.store.collect_garbage(policy)).await?;

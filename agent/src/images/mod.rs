@@ -41,7 +41,7 @@ pub(crate) struct Images {
     pinning: tokio::sync::Mutex<()>,
     /// What the leader wants ready for starts from zero.
     kept: watch::Sender<BTreeSet<Digest>>,
-    /// The leader is of a release that pins its images. An earlier one could keep unpinned blobs in this store.
+    /// A leader has named images to keep. Until then, a controller that shares this store may not have pinned its blobs.
     leader_sets_pins: AtomicBool,
     report: watch::Sender<NodeImages>,
     /// Starts a garbage collection before its time.

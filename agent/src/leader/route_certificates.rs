@@ -13,8 +13,8 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use crate::data_plane::DataPlane;
 use crate::state_dir::replace_file;
@@ -75,14 +75,8 @@ impl CertificateFollower {
                 ended = self.receive(channel, &data_plane) => ended,
                 _ = leader.changed() => continue,
             };
-            match ended {
-                // An earlier release has no certificates. The next leader may be newer.
-                Err(status) if status.code() == Code::Unimplemented => drop(leader.changed().await),
-                ended => {
-                    tracing::debug!(?ended, "the stream of certificates has ended");
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-            }
+            tracing::debug!(?ended, "the stream of certificates has ended");
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 

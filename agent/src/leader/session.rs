@@ -11,8 +11,8 @@ use bellows_client::{cause, is_certificate_error, leader_address, with_scheme};
 use bellows_proto::PROTOCOL;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{self as wire, Alive, FromAgent, Open, Probe, ToAgent, from_agent, to_agent};
+use bellows_types::error_chain;
 use bellows_types::wire::{convert_all, convert_required};
-use bellows_types::{capability, error_chain};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -237,27 +237,15 @@ impl SessionClient {
         let leadership = Leadership { fence, id: greeting.leadership, restored_unix_ms: greeting.restored_unix_ms };
         let heartbeat = Duration::from_millis(greeting.heartbeat_ms);
         tracing::info!(cluster = greeting.cluster, %fence, %session, "session with the leader");
-        let wants_volumes = greeting.capabilities.iter().any(|name| name == capability::VOLUME_GENERATIONS);
-        let greeted = LeaderGreeting {
-            leadership,
-            session,
-            heartbeat,
-            wants_volumes,
-            wants_summaries: greeting.wants_summaries,
-            sender,
-        };
+        let greeted = LeaderGreeting { leadership, session, heartbeat, sender };
         if self.send(DriverEvent::Greeting(greeted)).await.is_err() {
             return Ok(Ok(SessionEnd::Closed));
         }
         finder.greeted(address, fence);
         self.channel.send_replace(Some(channel.clone()));
         let mut tasks = JoinSet::new(); // aborts the calls when the session ends
-        if greeting.wants_images {
-            tasks.spawn(report_images(self.calls.images.report(), messages.clone()));
-        }
-        if greeting.wants_statistics {
-            tasks.spawn(self.statistics.clone().report(messages.clone()));
-        }
+        tasks.spawn(report_images(self.calls.images.report(), messages.clone()));
+        tasks.spawn(self.statistics.clone().report(messages.clone()));
         tasks.spawn(self.calls.clone().serve(channel.clone()));
         let (sources, send_readings) = MetricSources::new(self.sources.clone(), messages.clone());
         tasks.spawn(send_readings);

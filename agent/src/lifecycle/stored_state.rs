@@ -12,9 +12,9 @@ use crate::app_logs::LoggedAttempt;
 use crate::config::AgentConfig;
 use crate::images::NodeStore;
 use crate::replicas::containers::{ContainerRuntime, parse_container_id};
+use crate::state_dir::StateDir;
 use crate::state_dir::journal::Journal;
 use crate::state_dir::spec_store::SpecStore;
-use crate::state_dir::{StateDir, StateVersion};
 use crate::volumes::VolumeStore;
 use crate::worker::log_failure;
 
@@ -52,13 +52,12 @@ impl StoredState {
         let capacity =
             Resources { cpu: CpuMilli(usage.capacity_cpu_milli), memory: Bytes(usage.capacity_memory_bytes) };
         let boot = std::fs::read_to_string(crate::state_dir::shutdown::BOOT_ID_PATH).map_err(StartError::Boot)?;
-        let volumes = Arc::new(VolumeStore::open(dir.path().join("volumes"), dir.version.clone()));
+        let volumes = Arc::new(VolumeStore::open(dir.path().join("volumes")));
         let boot = boot.trim().to_owned();
         let mut stored =
             Self { journal, specs, records, adopted, logged: Vec::new(), image_store, volumes, capacity, boot };
         stored.logged = stored.logged_attempts(containers);
         stored.claim_volumes();
-        dir.version.reset(stored.needs_latest_version())?;
         Ok(stored)
     }
 
@@ -95,14 +94,6 @@ impl StoredState {
                 self.volumes.adopt_claim(replica, &spec.tenant, volume);
             }
         }
-    }
-
-    /// Specs of ended replicas do not count, because no agent starts those again. Every standby record does, because released agents cannot parse it.
-    fn needs_latest_version(&self) -> bool {
-        let mut specs = live_replicas(&self.records).into_values().filter_map(|digest| self.specs.find(&digest));
-        specs.any(|spec| StateVersion::is_needed_by(spec))
-            || self.records.iter().any(|record| matches!(record, Record::Standby { .. }))
-            || self.volumes.may_have_labelled_files()
     }
 }
 

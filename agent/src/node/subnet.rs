@@ -8,11 +8,6 @@ use bellows_types::ClusterRange;
 
 use crate::state_dir::{StateDir, StateError, file_error, read_if_exists, replace_file};
 
-const FILE: &str = "subnet";
-
-/// The default of releases that did not store their subnet.
-const FORMER_DEFAULT: ClusterRange = ClusterRange(10, 96);
-
 #[derive(Debug, thiserror::Error)]
 pub enum SubnetChoiceError {
     #[error(transparent)]
@@ -35,16 +30,12 @@ pub(crate) fn choose(
     if let Some(subnet) = configured.or(stored(dir)?) {
         return Ok(subnet);
     }
-    if dir.runtime().exists() {
-        return Ok(replica_subnet(FORMER_DEFAULT));
-    }
     let subnet = replica_subnet(free_range(cluster, &routes()?).ok_or(SubnetChoiceError::NoneFree)?);
-    // Stored before the runtime creates its directory, which would otherwise look like that of an earlier release.
     remember(dir, subnet)?;
     Ok(subnet)
 }
 
-/// Returns the range for the virtual addresses of apps. Nodes that joined a released version do not know the cluster's range.
+/// Returns the range for the virtual addresses of apps. `cluster` is `None` if the node has not stored the cluster's range.
 pub(crate) fn for_apps(cluster: Option<ClusterRange>, replicas: Ipv4Subnet) -> Option<Ipv4Subnet> {
     let mut ranges = cluster
         .into_iter()
@@ -56,12 +47,12 @@ pub(crate) fn for_apps(cluster: Option<ClusterRange>, replicas: Ipv4Subnet) -> O
 pub(crate) fn remember(dir: &StateDir, subnet: Ipv4Subnet) -> Result<(), StateError> {
     match stored(dir)? == Some(subnet) {
         true => Ok(()),
-        false => replace_file(&dir.path().join(FILE), subnet.to_string().as_bytes(), 0o600),
+        false => replace_file(&dir.subnet(), subnet.to_string().as_bytes(), 0o600),
     }
 }
 
 fn stored(dir: &StateDir) -> Result<Option<Ipv4Subnet>, StateError> {
-    let path = dir.path().join(FILE);
+    let path = dir.subnet();
     let parsed = read_if_exists(&path)?.map(|text| text.trim().parse()).transpose();
     parsed.map_err(|error| file_error("parse", &path)(io::Error::other(error)))
 }
@@ -96,14 +87,11 @@ mod tests {
     }
 
     #[test]
-    fn the_subnet_survives_restarts_and_upgrades() {
+    fn the_subnet_survives_restarts() {
         let folder = tempfile::tempdir().expect("a directory");
         let dir = StateDir::open(folder.path()).expect("it is unlocked");
         let chosen = |second| choose(&dir, None, Some(ClusterRange(10, second))).expect("a free range").to_string();
         let first = chosen(75);
-        std::fs::create_dir(dir.runtime()).expect("writable");
         assert_eq!(chosen(76), first);
-        std::fs::remove_file(dir.path().join(FILE)).expect("it was stored");
-        assert_eq!(chosen(76), "10.96.0.0/20", "the directory of an earlier release");
     }
 }

@@ -7,9 +7,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use bellows_agent_core::Record;
-use bellows_types::Leadership;
-use bellows_types::capacity::AppBooking;
-use bellows_types::tenant_limits::TenantLimitsTable;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use prost::Message;
@@ -55,36 +52,13 @@ pub enum JournalError {
 
 /// The JSON of a line.
 #[derive(Serialize, Deserialize)]
-struct Entry {
+#[serde(from = "super::migrate::StoredEntry")]
+pub(super) struct Entry {
     #[serde(rename = "record")]
-    record: Record,
+    pub(super) record: Record,
     /// The whole app spec, hex-encoded, beside a `Record::Spec`.
-    #[serde(rename = "spec", default, skip_serializing_if = "Option::is_none")]
-    spec: Option<String>,
-    /// A `Record::Bookings` is stored here, beside a record that changes nothing. So earlier releases can read the
-    /// line.
-    #[serde(rename = "bookings", default, skip_serializing_if = "Option::is_none")]
-    bookings: Option<Vec<AppBooking>>,
-    /// The same for a `Record::TenantLimits`.
-    #[serde(rename = "tenant_limits", default, skip_serializing_if = "Option::is_none")]
-    tenant_limits: Option<TenantLimitsTable>,
-}
-
-impl Entry {
-    fn new(record: Record, spec: Option<String>) -> Self {
-        // The highest fence counts.
-        let empty = Self { record: Record::Fence(Leadership::default()), spec, bookings: None, tenant_limits: None };
-        match record {
-            Record::Bookings(list) => Self { bookings: Some(list), ..empty },
-            Record::TenantLimits(table) => Self { tenant_limits: Some(table), ..empty },
-            record => Self { record, ..empty },
-        }
-    }
-
-    fn into_record(self, specs: &mut SpecStore) -> Record {
-        let beside = self.bookings.map(Record::Bookings).or(self.tenant_limits.map(Record::TenantLimits));
-        beside.unwrap_or_else(|| specs.restore(self.record, self.spec))
-    }
+    #[serde(rename = "spec", skip_serializing_if = "Option::is_none")]
+    pub(super) spec: Option<String>,
 }
 
 #[derive(Debug)]
@@ -110,7 +84,7 @@ impl Journal {
         let file = open_to_append(path)?;
         file.set_len(good_bytes).map_err(file_error("cut off the incomplete end of", path))?;
         let next_number = entries.len() as u64;
-        let records = entries.into_iter().map(|entry| entry.into_record(specs)).collect();
+        let records = entries.into_iter().map(|entry| specs.restore(entry.record, entry.spec)).collect();
         let path = path.to_owned();
         let mut journal =
             Self { path, file, next_number, bytes: good_bytes, compact_at: COMPACT_BYTES, reserved_to: 0 };
@@ -202,7 +176,7 @@ impl Journal {
                 Record::Spec { digest, .. } => specs.find(digest).map(|spec| hex::encode(spec.encode_to_vec())),
                 _ => None,
             };
-            let json = serde_json::to_string(&Entry::new(record.clone(), spec)).map_err(JournalError::Encode)?;
+            let json = serde_json::to_string(&Entry { record: record.clone(), spec }).map_err(JournalError::Encode)?;
             let body = format!("{} {json}", self.next_number);
             lines.extend_from_slice(format!("{} {body}\n", checksum(body.as_bytes())).as_bytes());
             self.next_number += 1;
@@ -256,6 +230,8 @@ mod tests {
     use super::*;
     use bellows_agent_core::{Fence, RunSpec, SpecDigest};
     use bellows_proto::types::AppSpec;
+    use bellows_types::capacity::AppBooking;
+    use bellows_types::tenant_limits::TenantLimitsTable;
 
     fn records() -> Vec<Record> {
         let fence = |term| Record::Fence(Fence { incarnation: 1, term }.into());
@@ -294,37 +270,14 @@ mod tests {
     }
 
     #[test]
-    fn bookings_are_stored_in_a_line_that_earlier_releases_can_read() {
+    fn bookings_and_tenant_limits_are_read_back() {
         let (_dir, path) = written_journal();
         let (mut journal, _) = Journal::open(&path, &mut SpecStore::default()).expect("a valid journal");
         let booking = AppBooking { app: bellows_types::AppId(3), total: Default::default(), sources: Vec::new() };
-        let record = Record::Bookings(vec![booking]);
-        journal.append(std::slice::from_ref(&record), &spec_store()).expect("appended");
-
-        let text = fs::read_to_string(&path).expect("readable");
-        let stored = r#"{"record":{"Fence":{"incarnation":0,"term":0}},"bookings":[{"app":3,"total":{"cpu":0,"memory":0},"sources":[]}]}"#;
-        assert!(text.contains(stored), "{text}");
-        assert_eq!(reopen(&path).expect("a valid journal").0.last(), Some(&record));
-    }
-
-    #[test]
-    fn tenant_limits_are_stored_in_a_line_that_earlier_releases_can_read() {
-        let (_dir, path) = written_journal();
-        let (mut journal, _) = Journal::open(&path, &mut SpecStore::default()).expect("a valid journal");
-        let record = Record::TenantLimits(TenantLimitsTable([("shop".to_owned(), Default::default())].into()));
-        journal.append(std::slice::from_ref(&record), &spec_store()).expect("appended");
-
-        let text = fs::read_to_string(&path).expect("readable");
-        assert!(text.contains(r#"{"record":{"Fence":{"incarnation":0,"term":0}},"tenant_limits":{"shop":"#), "{text}");
-        assert_eq!(reopen(&path).expect("a valid journal").0.last(), Some(&record));
-    }
-
-    #[test]
-    fn a_spec_of_an_earlier_release_gets_its_tenant_and_memory_limit() {
-        let spec = AppSpec { tenant: "shop".to_owned(), memory_limit_bytes: Some(9), ..AppSpec::default() };
-        let restored = SpecStore::default().restore(records().remove(1), Some(hex::encode(spec.encode_to_vec())));
-        let Record::Spec { run, .. } = restored else { panic!("{restored:?}") };
-        assert_eq!((&*run.memory.tenant, run.memory.limit), ("shop", Some(bellows_types::Bytes(9))));
+        let limits = TenantLimitsTable([("shop".to_owned(), Default::default())].into());
+        let added = [Record::Bookings(vec![booking]), Record::TenantLimits(limits)];
+        journal.append(&added, &spec_store()).expect("appended");
+        assert_eq!(reopen(&path).expect("a valid journal").0[records().len()..], added);
     }
 
     #[test]

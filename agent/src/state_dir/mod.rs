@@ -19,15 +19,14 @@
 //! ```
 
 pub(crate) mod journal;
+mod migrate;
 pub(crate) mod shutdown;
 pub(crate) mod spec_store;
-mod version;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
@@ -35,10 +34,10 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
-pub(crate) use self::version::StateVersion;
-use self::version::{LATEST_VERSION, RELEASED_VERSION};
+use self::migrate::FIRST_VERSION;
 use crate::clock::SinceBoot;
 
+const VERSION: &str = "2";
 const INHERITED_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_RETRY: Duration = Duration::from_millis(5);
 
@@ -52,7 +51,7 @@ pub enum StateError {
         source: io::Error,
     },
     #[error(
-        "state directory {path} has version {found:?}, but this program supports {RELEASED_VERSION} and {LATEST_VERSION}: run the version of Bellows that wrote it, \
+        "state directory {path} has version {found:?}, but this program supports {FIRST_VERSION} and {VERSION}: run the version of Bellows that wrote it, \
          or choose another directory with --state"
     )]
     Version { path: PathBuf, found: String },
@@ -95,7 +94,6 @@ pub(crate) fn file_error(operation: &'static str, path: &Path) -> impl FnOnce(io
 #[derive(Debug)]
 pub(crate) struct StateDir {
     path: PathBuf,
-    pub(crate) version: Arc<StateVersion>,
     _lock: Flock<File>,
 }
 
@@ -107,10 +105,13 @@ impl StateDir {
         // Checked before anything is written, so that the directory of another version stays untouched.
         check_version(&path)?;
         let lock = take_lock(&path, has_process_ended)?;
-        if !check_version(&path)? {
-            replace_file(&path.join("version"), format!("{RELEASED_VERSION}\n").as_bytes(), 0o644)?;
+        let dir = Self { path, _lock: lock };
+        match check_version(&dir.path)?.as_deref() {
+            None => replace_file(&dir.path.join("version"), format!("{VERSION}\n").as_bytes(), 0o644)?,
+            Some(VERSION) => {}
+            Some(_) => migrate::upgrade(&dir)?,
         }
-        Ok(Self { version: Arc::new(StateVersion::new(path.join("version"))), path, _lock: lock })
+        Ok(dir)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -123,6 +124,10 @@ impl StateDir {
 
     pub(crate) fn runtime(&self) -> PathBuf {
         self.path.join("runtime")
+    }
+
+    pub(crate) fn subnet(&self) -> PathBuf {
+        self.path.join("subnet")
     }
 
     pub(crate) fn logs(&self) -> PathBuf {
@@ -216,14 +221,13 @@ fn try_lock(dir: &Path) -> Result<Flock<File>, StateError> {
     }
 }
 
-/// Returns whether there is a version file, and an error if its version is not supported.
-fn check_version(dir: &Path) -> Result<bool, StateError> {
-    let path = dir.join("version");
-    match fs::read_to_string(&path) {
-        Ok(found) if [RELEASED_VERSION, LATEST_VERSION].contains(&found.trim()) => Ok(true),
-        Ok(found) => Err(StateError::Version { path: dir.to_owned(), found: found.trim().to_owned() }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(source) => Err(file_error("read", &path)(source)),
+/// Returns the stored version, `None` for a new directory, and an error for a version that is not supported.
+fn check_version(dir: &Path) -> Result<Option<String>, StateError> {
+    match read_if_exists(&dir.join("version"))?.map(|text| text.trim().to_owned()) {
+        Some(found) if ![FIRST_VERSION, VERSION].contains(&found.as_str()) => {
+            Err(StateError::Version { path: dir.to_owned(), found })
+        }
+        supported => Ok(supported),
     }
 }
 

@@ -29,7 +29,7 @@ impl ShutdownFiles {
     /// Returns `None` if no agent has ever used the directory.
     pub fn find(state: &Path) -> Result<Option<Self>, StateError> {
         let boot = fs::read_to_string(BOOT_ID_PATH).map_err(file_error("read", Path::new(BOOT_ID_PATH)))?;
-        Ok(check_version(state)?.then(|| Self::new(state, boot.trim())))
+        Ok(check_version(state)?.map(|_| Self::new(state, boot.trim())))
     }
 
     pub(crate) fn new(state: &Path, boot: &str) -> Self {

@@ -7,7 +7,7 @@ use bellows_agent_core::{Record, SpecDigest};
 use bellows_proto::types::AppSpec;
 use prost::Message;
 
-use crate::wire::convert::memory_terms;
+use super::migrate;
 
 #[derive(Debug, Default)]
 pub(crate) struct SpecStore(BTreeMap<SpecDigest, Arc<AppSpec>>);
@@ -30,8 +30,7 @@ impl SpecStore {
         if let (Record::Spec { digest, run }, Some(spec)) = (&mut record, spec) {
             match hex::decode(spec).map(|bytes| AppSpec::decode(bytes.as_slice())) {
                 Ok(Ok(spec)) => {
-                    // The records of earlier releases lack them.
-                    *run.memory = memory_terms(&spec);
+                    migrate::complete_run_spec(run, &spec);
                     self.insert(*digest, spec);
                 }
                 _ => {

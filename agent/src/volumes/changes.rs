@@ -14,9 +14,7 @@ use tempfile::NamedTempFile;
 use super::error::failed_to;
 use super::file_lock::FileWork;
 use super::repairs::has_errors;
-use super::{
-    CallCancellation, KeyListing, StoreState, VolumeError, VolumeStore, file_name, inode, report, sync_folder,
-};
+use super::{CallCancellation, KeyListing, StoreState, VolumeError, VolumeStore, inode, report, sync_folder};
 
 impl VolumeStore {
     /// Decides twice: at once, so that a call without effect never waits, and again when it has the file's lock.
@@ -27,12 +25,9 @@ impl VolumeStore {
         cancellation: &CallCancellation,
     ) -> Result<(), VolumeError> {
         let decide = |listing: &KeyListing| listing.rules().decide(label, action).map_err(VolumeError::Refused);
-        let change = decide(&self.listing(&self.state(), &label.key)?)?;
-        match change {
+        if matches!(decide(&self.listing(&self.state(), &label.key)?)?, FileChange::Nothing) {
             // The thread of an earlier call may not have synced yet.
-            FileChange::Nothing => return sync_folder(&self.folder),
-            FileChange::Relabel { state, .. } => self.announce(label, state)?,
-            _ => {}
+            return sync_folder(&self.folder);
         }
         let generation = if let VolumeAction::Activate { from } = action { from } else { label.generation };
         let _lock = self.lock_file(&label.key, generation, FileWork::Change, cancellation)?;
@@ -66,16 +61,6 @@ impl VolumeStore {
         }
     }
 
-    /// Refuses a call of a released controller for a volume that a later one has labelled.
-    pub(crate) fn require_plain(&self, key: &str) -> Result<(), VolumeError> {
-        self.listing(&self.state(), key)?.require_plain()
-    }
-
-    /// Makes released agents refuse the state directory before a file gets a name that they do not know.
-    pub(super) fn announce(&self, label: &VolumeLabel, state: VolumeFileState) -> Result<(), VolumeError> {
-        if file_name::is_plain(label, state) { Ok(()) } else { Ok(self.version.raise()?) }
-    }
-
     /// Gives a complete file its name, if `permit` agrees while the mutex is held.
     pub(super) fn install(
         &self,
@@ -86,7 +71,6 @@ impl VolumeStore {
     ) -> Result<(), VolumeError> {
         file.as_file().sync_all().map_err(failed_to("sync", file.path()))?;
         let (inode, measurement) = (inode(file.path())?, report::measure(file.path(), file_state)?);
-        self.announce(label, file_state)?;
         let path = self.path(label, file_state);
         let mut state = self.state();
         permit(&self.listing(&state, &label.key)?)?;
@@ -136,12 +120,5 @@ impl VolumeStore {
         self.publish(&mut state);
         drop(state);
         sync_folder(&self.folder)
-    }
-}
-
-impl KeyListing {
-    pub(super) fn require_plain(&self) -> Result<(), VolumeError> {
-        let is_plain = self.files.iter().all(|file| file_name::is_plain(&file.label, file.state));
-        if is_plain { Ok(()) } else { Err(VolumeError::Labelled) }
     }
 }

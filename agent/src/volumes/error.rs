@@ -6,8 +6,6 @@ use std::path::{Path, PathBuf};
 use bellows_agent_core::{Bytes, ReplicaId};
 use bellows_types::wire::InvalidField;
 
-use crate::state_dir::StateError;
-
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VolumeError {
     /// The core's reason.
@@ -20,14 +18,10 @@ pub(crate) enum VolumeError {
         #[source]
         source: io::Error,
     },
-    #[error(transparent)]
-    State(#[from] StateError),
     #[error("the request is invalid")]
     InvalidCall(#[from] InvalidField),
     #[error("this agent does not know volume operation {0}; upgrade it to the controller's version")]
     UnknownOperation(i32),
-    #[error("it has an id, which this controller's version does not know; upgrade the controllers")]
-    Labelled,
     #[error("it needs {needed}, but the disk has space for {room_mib} MiB")]
     NoRoom { needed: Bytes, room_mib: u64 },
     #[error("its file is missing in {0}; run `bellows volume restore`")]

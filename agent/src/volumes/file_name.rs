@@ -1,7 +1,7 @@
 //! A file's name holds its label and its state, so that one rename changes both, also on a full disk.
 //!
 //! ```text
-//!   default.db.ext4              active, without an id: the only name that released agents know
+//!   default.db.ext4              active, without an id
 //!   default.db.v7.g9.ext4        volume 7, generation 9, active
 //!   default.db.v7.g9.staged
 //!   default.db.v7.g9.set-aside
@@ -14,15 +14,10 @@ use bellows_types::{VolumeGeneration, VolumeId};
 const EXTENSIONS: [(VolumeFileState, &str); 3] =
     [(VolumeFileState::Active, "ext4"), (VolumeFileState::Staged, "staged"), (VolumeFileState::SetAside, "set-aside")];
 
-/// Returns whether released agents know this file.
-pub(super) fn is_plain(label: &VolumeLabel, state: VolumeFileState) -> bool {
-    label.id.0 == 0 && label.generation.0 == 0 && state == VolumeFileState::Active
-}
-
 pub(super) fn format(label: &VolumeLabel, state: VolumeFileState) -> String {
     let stem = label.key.replace('/', ".");
     let extension = EXTENSIONS.into_iter().find(|(known, _)| *known == state).map_or("", |(_, extension)| extension);
-    if is_plain(label, state) {
+    if label.id.0 == 0 && label.generation.0 == 0 && state == VolumeFileState::Active {
         return format!("{stem}.{extension}");
     }
     format!("{stem}.v{}.g{}.{extension}", label.id.0, label.generation.0)

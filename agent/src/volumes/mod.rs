@@ -27,7 +27,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use bellows_agent_core::volumes::FilesOfVolume;
 use bellows_agent_core::{Bytes, ReplicaId};
@@ -46,7 +46,6 @@ use self::file_lock::FileWork;
 use self::report::FileMeasurement;
 pub(crate) use self::stream::StreamFormat;
 pub(crate) use self::transfer::BackupOutput;
-use crate::state_dir::StateVersion;
 
 /// Left on the disk for the journal, logs and images.
 const RESERVE_BYTES: u64 = 256 << 20;
@@ -54,7 +53,6 @@ const UNFINISHED: &str = ".unfinished";
 
 pub(crate) struct VolumeStore {
     folder: PathBuf,
-    version: Arc<StateVersion>,
     state: Mutex<StoreState>,
     /// Notified when a file's lock is released.
     unlocked: Condvar,
@@ -89,9 +87,9 @@ impl KeyListing {
 
 impl VolumeStore {
     /// Cleans up after an agent that was killed during a call, and measures all files.
-    pub(crate) fn open(folder: PathBuf, version: Arc<StateVersion>) -> Self {
+    pub(crate) fn open(folder: PathBuf) -> Self {
         let report = watch::Sender::default();
-        let store = Self { folder, version, state: Mutex::default(), unlocked: Condvar::new(), report };
+        let store = Self { folder, state: Mutex::default(), unlocked: Condvar::new(), report };
         // The report names a folder that cannot be read.
         for entry in fs::read_dir(&store.folder).into_iter().flatten().flatten() {
             if let Err(error) = recover(&entry.path(), &entry.file_name().to_string_lossy()) {
@@ -100,12 +98,6 @@ impl VolumeStore {
         }
         store.measure_all();
         store
-    }
-
-    /// Returns whether there is a file that released agents would not find, or whether that is unknown.
-    pub(crate) fn may_have_labelled_files(&self) -> bool {
-        let is_plain = |(_, file): &(u64, HeldVolume)| file_name::is_plain(&file.label, file.state);
-        !self.list(&self.state(), None).is_ok_and(|files| files.iter().all(is_plain))
     }
 
     fn state(&self) -> MutexGuard<'_, StoreState> {

@@ -1,6 +1,6 @@
 //! The formats in which a volume leaves a node. Each is one zstd frame with a checksum.
 //!
-//! A backup is the whole file system with zeros for unused blocks. Its frame names the content's size. This format is released.
+//! A backup is the whole file system with zeros for unused blocks. Its frame names the content's size. Stored backups must stay readable.
 //!
 //! A move has only the used blocks. Numbers are 64 bits, big-endian:
 //!

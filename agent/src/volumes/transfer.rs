@@ -9,14 +9,14 @@ use std::path::Path;
 use bellows_agent_core::Bytes;
 use bellows_runtime::volume::{self, FrozenVolume, OpenVolume, UnmountedVolume};
 use bellows_types::error_chain;
-use bellows_types::volume::{ArchiveHeader, VolumeAction, VolumeFileState, VolumeLabel};
+use bellows_types::volume::{ArchiveHeader, VolumeFileState, VolumeLabel};
 use tempfile::NamedTempFile;
 
 use super::error::failed_to;
 use super::file_lock::{FileLock, FileWork};
 use super::repairs::has_errors;
 use super::stream::{StreamReader, StreamWriter, UsedData};
-use super::{CallCancellation, KeyListing, StreamFormat, VolumeError, VolumeStore, sync_folder};
+use super::{CallCancellation, StreamFormat, VolumeError, VolumeStore, sync_folder};
 
 /// Where a backup goes.
 pub(crate) trait BackupOutput {
@@ -162,24 +162,6 @@ impl VolumeStore {
         self.install(file, label, VolumeFileState::Staged, |listing| match listing.rules().lacks(label.generation) {
             true => cancellation.check(),
             false => Err(VolumeError::Refused(format!("another file has become generation {}", label.generation))),
-        })
-    }
-
-    /// Replaces a file without an id by a backup, for released controllers.
-    pub(crate) fn import(
-        &self,
-        label: &VolumeLabel,
-        least: Bytes,
-        backup: impl Read,
-        cancellation: &CallCancellation,
-    ) -> Result<(), VolumeError> {
-        let file = self.receive(StreamFormat::Backup, backup, least, cancellation)?;
-        let _lock = self.lock_file(&label.key, label.generation, FileWork::Change, cancellation)?;
-        self.install(file, label, VolumeFileState::Active, |listing: &KeyListing| {
-            listing.require_plain()?;
-            let removal = VolumeAction::Delete { state: VolumeFileState::Active };
-            listing.rules().decide(label, removal).map_err(VolumeError::Refused)?;
-            cancellation.check()
         })
     }
 

@@ -113,16 +113,16 @@ impl FakeController {
 
 pub fn greeting(fence: Fence, session: u64) -> to_agent::Body {
     to_agent::Body::Greeting(Greeting {
-        wants_images: false,
+        wants_images: true,
         fence: Some(fence),
         session,
         cluster: "test".to_owned(),
         heartbeat_ms: 50,
         leadership: 0,
         restored_unix_ms: 0,
-        wants_summaries: false,
+        wants_summaries: true,
         revocations_version: None,
-        wants_statistics: false,
+        wants_statistics: true,
         capabilities: Vec::new(),
     })
 }
@@ -141,8 +141,15 @@ impl FakeSession {
         self.down.send(Ok(message)).await.expect("the agent receives it");
     }
 
+    /// Answers each summary with a request for all reports, so that tests see steady replicas too.
     pub async fn next(&mut self) -> FromAgent {
-        with_timeout(self.up.recv()).await.expect("the agent sends a message")
+        let message = with_timeout(self.up.recv()).await.expect("the agent sends a message");
+        if matches!(&message.body, Some(from_agent::Body::Report(report)) if report.summary.is_some()) {
+            let body = Some(to_agent::Body::InventoryRequest(Default::default()));
+            // The agent may have closed the session since.
+            drop(self.down.send(Ok(ToAgent { body })).await);
+        }
+        message
     }
 
     /// Waits for a report that meets the condition.
@@ -198,7 +205,7 @@ impl Nodes for Service {
         &self,
         _: Request<bellows_proto::node::RenewCertificateRequest>,
     ) -> Result<Response<bellows_proto::node::RenewCertificateResponse>, Status> {
-        Err(Status::unimplemented("as a controller of an earlier release"))
+        Err(Status::unimplemented("tested with a real controller"))
     }
 
     type SessionStream = ReceiverStream<Result<ToAgent, Status>>;
@@ -207,7 +214,7 @@ impl Nodes for Service {
         &self,
         _: Request<bellows_proto::node::LocateImageRequest>,
     ) -> Result<Response<bellows_proto::node::LocateImageResponse>, Status> {
-        Err(Status::unimplemented("as in releases without registries"))
+        Ok(Response::new(Default::default()))
     }
 
     type WatchCertificatesStream = tokio_stream::Empty<Result<bellows_proto::node::CertificatesUpdate, Status>>;
@@ -245,7 +252,12 @@ impl Nodes for Service {
     async fn session(&self, request: Request<Streaming<FromAgent>>) -> Result<Response<Self::SessionStream>, Status> {
         require_certificate(&request)?;
         let ((up_sender, up), (down, down_receiver)) = (mpsc::channel(1_024), mpsc::channel(1_024));
-        tokio::spawn(forward(request.into_inner(), up_sender));
+        // Reports of images and statistics come at any time, also before the hello.
+        let is_expected = |message: &Result<FromAgent, Status>| {
+            let body = message.as_ref().ok().and_then(|message| message.body.as_ref());
+            !matches!(body, Some(from_agent::Body::Images(_) | from_agent::Body::Statistics(_)))
+        };
+        tokio::spawn(forward(request.into_inner().filter(is_expected), up_sender));
         self.sessions
             .send(FakeSession { open: Open::default(), up, down })
             .await

@@ -72,7 +72,7 @@ impl RoutedApp {
         }
     }
 
-    /// An app id can mean another app after a cluster was restored. Leaders of the first release name no tenant.
+    /// An app id can mean another app after a cluster was restored. An app without a tenant is not compared.
     fn owns(&self, local: &LocalOrigin) -> bool {
         self.tenant.is_empty() || (&self.tenant, &self.name) == (&local.tenant, &local.name)
     }

@@ -44,7 +44,7 @@ impl RequestKey {
     }
 }
 
-/// FNV-1a, with a final mix. All nodes must compute the same value, also in later versions.
+/// FNV-1a, with a final mix. All nodes must compute the same value, so it is part of the protocol.
 pub(super) fn hash_bytes(bytes: impl Iterator<Item = u8>) -> u64 {
     mix(bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)))
 }

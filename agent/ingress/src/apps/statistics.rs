@@ -5,8 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bellows_agent_core::AppId;
+use bellows_proto::FINE_LATENCY_BOUNDS_US;
 use bellows_proto::node::AppStatistics;
-use bellows_proto::{FINE_LATENCY_BOUNDS_US, LATENCY_BOUNDS_US, coarse_latency_bucket};
 
 #[derive(Default)]
 pub(crate) struct RequestStatistics {
@@ -67,11 +67,9 @@ impl RequestStatistics {
         if !responses.is_empty() {
             responses.resize(self.responses.len(), 0);
         }
-        let fine_latencies = take_counters(&self.latencies.0);
         AppStatistics {
             responses,
-            latencies: coarse_latencies(&fine_latencies),
-            fine_latencies,
+            fine_latencies: take_counters(&self.latencies.0),
             latency_sum_us: self.latency_sum_us.swap(0, Relaxed),
             ..taken
         }
@@ -88,27 +86,17 @@ fn take_counters(counters: &[AtomicU64]) -> Vec<u64> {
     counters[..used].iter().map(|counter| counter.swap(0, Relaxed)).collect()
 }
 
-/// Returns the buckets that earlier agents and controllers read.
-fn coarse_latencies(fine: &[u64]) -> Vec<u64> {
-    let mut coarse = vec![0; if fine.is_empty() { 0 } else { LATENCY_BOUNDS_US.len() + 1 }];
-    for (bucket, count) in fine.iter().enumerate() {
-        coarse[coarse_latency_bucket(bucket)] += count;
-    }
-    coarse
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn each_response_is_reported_once_in_the_fine_and_in_the_coarse_buckets() {
+    fn each_response_is_reported_once_in_its_bucket() {
         let statistics = RequestStatistics::default();
         for latency_ms in [1, 3_000, 8_000, 10_000, 61_000, 700_000] {
             statistics.add_response(200, Duration::from_millis(latency_ms));
         }
         let report = statistics.take();
-        assert_eq!(report.latencies, [0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 3, 0, 2]);
         let used = report.fine_latencies.iter().enumerate().filter(|(_, count)| **count == 1);
         let bounds_ms: Vec<_> = used.map(|(bucket, _)| Some(FINE_LATENCY_BOUNDS_US.get(bucket)? / 1_000)).collect();
         assert_eq!(bounds_ms, [Some(1), Some(3_000), Some(8_500), Some(10_000), Some(75_000), None]);

@@ -49,7 +49,7 @@ impl LinkChecker {
         }
     }
 
-    /// Returns the node that has answered. Every version answers a request without an app with status 400.
+    /// Returns the node that has answered. An ingress answers a request without an app with status 400.
     async fn exchange(&self, stream: tokio::net::TcpStream) -> io::Result<Option<u32>> {
         let secure = connect_tls(&self.0, stream).await?;
         let node = secure.get_ref().1.peer_certificates().and_then(|chain| node_of(chain.first()?));

@@ -35,7 +35,7 @@ const MAX_STREAMS: u32 = 1 << 20;
 /// them in its whole life. Such frames are normal on a link, which carries the requests of all clients.
 const MAX_STREAM_ERRORS: Option<usize> = None;
 
-// Header fields between ingresses. Nodes of other versions use the same names.
+// Header fields between ingresses. Their names are part of the protocol.
 const APP: HeaderName = HeaderName::from_static("bellows-app");
 const REPLICA: HeaderName = HeaderName::from_static("bellows-replica");
 const PORT: HeaderName = HeaderName::from_static("bellows-port");

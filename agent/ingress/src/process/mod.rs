@@ -166,7 +166,7 @@ impl IngressProcess {
     fn serve_agent(&self, agent: &Arc<MessageSocket>) -> io::Result<()> {
         self.control().greet(agent)?;
         while let Some(Received { message, descriptors, has_lost_descriptors }) = agent.receive::<ToIngress>()? {
-            // A later version may send what this one does not know.
+            // The protocol requires ignoring unknown messages.
             let Some(body) = message.body else { continue };
             let mut control = self.control();
             // An earlier ingress can still close its listeners without the socket in `HandOver`.

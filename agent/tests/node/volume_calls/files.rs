@@ -1,13 +1,13 @@
 //! The life of a file, its users and its reports.
 
 use bellows_agent::ReplicaShutdown;
-use bellows_proto::node::VolumeOperation::{Create, Delete, Ensure, Grow, Import, Remove, Send, SetAside, Unspecified};
+use bellows_proto::node::VolumeOperation::{Create, Delete, Grow, Send, SetAside, Unspecified};
 use bellows_proto::node::{ReplicaReport, VolumeCall, VolumeFileState, call_reply};
 use bellows_proto::types::Fence;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::leader::{MIB, TestLeader, activate, damage, folder, names, version, volume_call};
+use super::leader::{MIB, TestLeader, activate, damage, folder, names, volume_call};
 use crate::support::real_node::with_node;
 
 #[test]
@@ -16,7 +16,7 @@ fn a_file_is_created_set_aside_activated_and_deleted() {
         let mut leader = TestLeader::start(&node).await;
         let report = leader.hello.volumes.clone().expect("the hello has volumes");
         assert!(report.files.is_empty() && report.room_bytes > 0 && report.problem.is_empty(), "{report:?}");
-        assert_eq!((leader.session.open.name.as_str(), version(&node).as_str()), ("n1", "1"));
+        assert_eq!(leader.session.open.name, "n1");
         for _ in 0..3 {
             leader.open(volume_call(Create, 1, 16)).await;
         }
@@ -28,7 +28,7 @@ fn a_file_is_created_set_aside_activated_and_deleted() {
                 _ => {}
             }
         }
-        assert_eq!((names(&node), version(&node).as_str()), (vec!["default.db.v1.g1.ext4".to_owned()], "2"));
+        assert_eq!(names(&node), ["default.db.v1.g1.ext4"]);
         std::fs::write(folder(&node).join("default.db.ext4.bak"), "foreign").expect("written");
         leader.must_fail(volume_call(Create, 2, 16), "in its place").await;
         leader.must_fail(VolumeCall { operation: 99, ..volume_call(Create, 1, 16) }, "does not know").await;
@@ -45,31 +45,20 @@ fn a_file_is_created_set_aside_activated_and_deleted() {
         leader.wait_for_volumes(|report| report.files.is_empty()).await;
         assert_eq!(names(&node), ["default.db.ext4.bak"]);
         leader.shut_down(ReplicaShutdown::End).await;
-        TestLeader::start(&node).await.shut_down(ReplicaShutdown::End).await;
-        assert_eq!(version(&node), "1", "nothing needs 2 any more");
     });
 }
 
 #[test]
-fn released_controllers_change_only_files_without_an_id() {
+fn a_file_without_an_id_keeps_its_data_when_it_gets_one() {
     with_node(async |node| {
         let mut leader = TestLeader::start(&node).await;
-        leader.must(volume_call(Ensure, 0, 16)).await;
-        assert_eq!(leader.must(volume_call(Ensure, 0, 20)).await.size.map(|size| size.size_bytes), Some(20 * MIB));
-        leader.must(volume_call(Remove, 0, 0)).await;
-        let backup = include_bytes!("../../../../deploy/bellows/tests/released/5684883/data/volume.ext4.zst");
-        leader.call_with(volume_call(Import, 0, 0), backup).await.expect("it is imported");
-        assert_eq!((names(&node), version(&node).as_str()), (vec!["default.db.ext4".to_owned()], "1"));
-        assert_ne!(leader.run(1, 0, "busybox ls").await, "");
-        assert_eq!(version(&node), "2", "the first release would drop the mount");
-        let refusal = leader.call_with(volume_call(Import, 0, 0), backup).await.expect_err("it is in use");
-        assert!(refusal.contains("still uses it"), "{refusal}");
+        leader.must(volume_call(Create, 0, 16)).await;
+        assert_eq!(names(&node), ["default.db.ext4"]);
+        leader.run(1, 16, "echo kept >note").await;
         leader.stop(1).await;
         leader.must(activate(5, 0)).await;
-        for operation in [Ensure, Remove, Import] {
-            leader.must_fail(volume_call(operation, 0, 16), "upgrade the controllers").await;
-        }
-        assert!(leader.must(volume_call(Unspecified, 0, 0)).await.size.is_some());
+        assert_eq!(names(&node), ["default.db.v1.g5.ext4"]);
+        assert_eq!(leader.run(2, 16, "busybox cat note").await, "kept");
         leader.shut_down(ReplicaShutdown::End).await;
     });
 }
@@ -147,7 +136,7 @@ fn a_file_system_with_errors_is_checked_before_use() {
 fn the_volume_of_a_container_that_cannot_be_adopted_gets_no_second_writer() {
     with_node(async |node| {
         let mut leader = TestLeader::start(&node).await;
-        leader.must(volume_call(Ensure, 0, 16)).await;
+        leader.must(volume_call(Create, 0, 16)).await;
         leader.run(1, 16, "echo kept >note").await;
         leader.shut_down(ReplicaShutdown::Leave).await;
         let folders = std::fs::read_dir(node.dir.path().join("state/runtime/containers")).expect("folders");

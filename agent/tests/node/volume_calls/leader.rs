@@ -10,9 +10,8 @@ use bellows_proto::node::{
 };
 use bellows_proto::types::{AppSpec, End, Fence, Health, Input, Mounts, VolumeMount, input::Part};
 use bellows_testkit::needs;
-use bellows_types::capability;
 
-use crate::support::fake_controller::{CallStream, FakeSession, greeting, with_timeout};
+use crate::support::fake_controller::{CallStream, FakeSession, with_timeout};
 use crate::support::real_node::{TestNode, fetch};
 use crate::support::{FENCE, orders, start_order, stop_order};
 
@@ -58,10 +57,6 @@ pub fn names(node: &TestNode) -> Vec<String> {
     names
 }
 
-pub fn version(node: &TestNode) -> String {
-    std::fs::read_to_string(node.dir.path().join("state/version")).expect("a version").trim().to_owned()
-}
-
 /// Runs commands of `debugfs` on an unused file.
 pub fn damage(node: &TestNode, name: &str, commands: &[&str]) {
     let path = folder(node).join(name);
@@ -80,11 +75,7 @@ impl<'a> TestLeader<'a> {
     pub async fn with_fence(node: &'a TestNode, fence: Fence) -> Self {
         needs::programs(&["mkfs.ext4"]);
         let agent = node.agent().await;
-        let mut session = node.controller.session().await;
-        let to_agent::Body::Greeting(mut greeting) = greeting(fence, 1) else { panic!("a greeting") };
-        greeting.capabilities = capability::all().into_iter().collect();
-        session.send_body(to_agent::Body::Greeting(greeting)).await;
-        let Some(from_agent::Body::Hello(hello)) = session.next().await.body else { panic!("the hello comes first") };
+        let (session, hello) = node.controller.greet(fence, 1).await;
         let calls = node.controller.calls().await;
         Self { node, agent, session, hello, health: None, calls, last_call: 0, last_order: 0 }
     }
