@@ -70,16 +70,10 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/bellows
 /// Version in `Open` and `JoinRequest`. Agents and controllers with different versions reject each other.
 pub const PROTOCOL: u32 = 1;
 
-/// Upper bounds of the buckets of [`node::AppStatistics::latencies`], in microseconds.
-pub const LATENCY_BOUNDS_US: [u64; 14] = [
-    250, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 10_000_000,
-    60_000_000,
-];
-
-/// Upper bounds of the buckets of [`node::AppStatistics::fine_latencies`], in microseconds. They include all of [`LATENCY_BOUNDS_US`].
+/// Upper bounds of the buckets of [`node::AppStatistics::fine_latencies`], in microseconds.
 ///
 /// From 1 s to 150 s, each is at most a quarter above the one before. Each bound costs a series for each app in Prometheus.
-/// Other bounds need another field, because releases run side by side.
+/// The bounds are part of the protocol: other bounds need another field.
 pub const FINE_LATENCY_BOUNDS_US: [u64; 51] = [
     250,
     500,
@@ -133,9 +127,3 @@ pub const FINE_LATENCY_BOUNDS_US: [u64; 51] = [
     300_000_000,
     600_000_000,
 ];
-
-/// Returns the bucket of [`node::AppStatistics::latencies`] that contains a bucket of [`node::AppStatistics::fine_latencies`].
-pub fn coarse_latency_bucket(fine_bucket: usize) -> usize {
-    let upper = FINE_LATENCY_BOUNDS_US.get(fine_bucket).copied().unwrap_or(u64::MAX);
-    LATENCY_BOUNDS_US.partition_point(|bound| *bound < upper)
-}

@@ -7,6 +7,14 @@ use protox::prost_reflect::{DescriptorPool, EnumDescriptor, MessageDescriptor, S
 
 const FILES: [&str; 5] = ["types", "operator", "node", "member", "log"];
 
+/// No supported peer needs these, and no store has them. Their numbers are reserved.
+const REMOVED: [&str; 4] = [
+    "bellows.node.v1.AppStatistics.latencies",
+    "bellows.node.v1.VOLUME_OPERATION_ENSURE",
+    "bellows.node.v1.VOLUME_OPERATION_IMPORT",
+    "bellows.node.v1.VOLUME_OPERATION_REMOVE",
+];
+
 /// One line for each field, enum value and call of the `.proto` files in `folder`.
 fn definitions(folder: &Path) -> BTreeSet<String> {
     let files = FILES.map(|name| format!("bellows/{name}.proto"));
@@ -49,7 +57,8 @@ fn released_messages_are_still_understood() {
     for release in releases {
         let released = definitions(&release.join("offered/proto"));
         assert!(released.len() > 400, "{} defines {} things", release.display(), released.len());
-        let missing: Vec<&String> = released.difference(&today).collect();
+        let is_removed = |line: &str| line.split_once(" = ").is_some_and(|(name, _)| REMOVED.contains(&name));
+        let missing: Vec<&String> = released.difference(&today).filter(|line| !is_removed(line)).collect();
         assert!(missing.is_empty(), "changed or removed since {}: {missing:#?}", release.display());
     }
 }

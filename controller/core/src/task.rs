@@ -26,8 +26,6 @@ pub enum Task {
         node: NodeId,
         label: VolumeLabel,
         action: VolumeAction,
-        /// False for an agent that knows only one file for each name.
-        has_generations: bool,
     },
     /// Stores data as a staged file of at least this size.
     Stage {

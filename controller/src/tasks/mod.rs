@@ -61,9 +61,7 @@ impl TaskRunner {
 
     async fn complete(self, id: TaskId, task: Task) -> TaskId {
         let result = match task {
-            Task::Volume { node, label, action, has_generations } => {
-                self.change_file(node, &label, action, has_generations).await
-            }
+            Task::Volume { node, label, action } => self.change_file(node, &label, action).await,
             Task::Stage { data, node, label, size } => self.stage(id, data, (node, &label), size).await,
             Task::Provider(pool, call) => self.providers.run(&pool, call).await,
             Task::DistributeKey => self.group.distribute_new_key().await.map(|()| TaskResult::Done),

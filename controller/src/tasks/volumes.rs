@@ -26,25 +26,8 @@ impl TaskRunner {
         node: NodeId,
         label: &VolumeLabel,
         action: VolumeAction,
-        has_generations: bool,
     ) -> Result<TaskResult, Status> {
-        let call = match action {
-            _ if has_generations => action.call(label),
-            _ if label.generation.0 != 0 => {
-                return Err(Status::failed_precondition("its agent is too old; upgrade it"));
-            }
-            VolumeAction::Create { size } => label.call(VolumeOperation::Ensure, size),
-            VolumeAction::Grow { size } => {
-                // `Ensure` would create an empty file in place of a missing one. Measuring it fails instead.
-                size_of(self.open(node, label.call(VolumeOperation::Unspecified, Bytes(0)))?).await?;
-                label.call(VolumeOperation::Ensure, size)
-            }
-            VolumeAction::Delete { .. } => label.call(VolumeOperation::Remove, Bytes(0)),
-            VolumeAction::Activate { .. } | VolumeAction::SetAside => {
-                return Err(Status::failed_precondition("its agent is too old; upgrade it"));
-            }
-        };
-        Ok(size_of(self.open(node, call)?)
+        Ok(size_of(self.open(node, action.call(label))?)
             .await?
             .map_or(TaskResult::Done, |size| TaskResult::Sized(Bytes(size.size_bytes))))
     }

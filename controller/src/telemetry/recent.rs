@@ -136,14 +136,16 @@ mod tests {
 
     use super::*;
 
-    /// Coarse buckets of `AppStatistics::latencies`.
-    const FAST: usize = 4;
-    const SLOW: usize = 12;
+    /// Latencies in microseconds.
+    const FAST: u64 = 8_000;
+    const SLOW: u64 = 6_000_000;
 
-    fn responses(good: u64, errors: u64, bucket: usize) -> ResponseCounts {
-        let mut latencies = vec![0; bucket];
-        latencies.push(good + errors);
-        ResponseCounts::from(&AppStatistics { responses: vec![0, good, 0, 0, errors], latencies, ..Default::default() })
+    fn responses(good: u64, errors: u64, latency_us: u64) -> ResponseCounts {
+        let bucket = bellows_proto::FINE_LATENCY_BOUNDS_US.partition_point(|bound| *bound < latency_us);
+        let mut fine_latencies = vec![0; bucket];
+        fine_latencies.push(good + errors);
+        let responses = vec![0, good, 0, 0, errors];
+        ResponseCounts::from(&AppStatistics { responses, fine_latencies, ..Default::default() })
     }
 
     #[test]
@@ -174,9 +176,9 @@ mod tests {
     #[test]
     fn the_requests_that_waited_for_one_start_do_not_make_an_app_slow() {
         let (start, mut recent) = (Instant::now(), RecentResponses::default());
-        for (slices, bucket, expected) in [(0, SLOW, false), (1, FAST, false), (2, SLOW, true)] {
+        for (slices, latency_us, expected) in [(0, SLOW, false), (1, FAST, false), (2, SLOW, true)] {
             let now = start + slices * SLICE;
-            recent.add(now, &responses(12, 0, bucket));
+            recent.add(now, &responses(12, 0, latency_us));
             assert_eq!(recent.is_often_above(now, 1e3), expected);
         }
     }

@@ -115,7 +115,7 @@ mod tests {
         let app = |id: u32| {
             let counts = ResponseCounts::from(&AppStatistics {
                 responses: vec![0, id.into()],
-                latencies: vec![0, 0, 0, 0, id.into()],
+                fine_latencies: vec![0, 0, 0, 0, 0, id.into()],
                 ..AppStatistics::default()
             });
             (AppId(id), [2.0, 1.0, 0.0], counts)
@@ -124,7 +124,7 @@ mod tests {
         let record = encode(&sampler.sample(&apps, 5.0));
         let found =
             |id| find_sample(&record, AppId(id)).map(|sample| (sample.wanted, sample.requests(), sample.p50_ms));
-        assert_eq!([0, 600, 100].map(found), [Some((1_200.0, 36_060.0, 7.5)), Some((2.0, 120.0, 7.5)), None]);
+        assert_eq!([0, 600, 100].map(found), [Some((1_200.0, 36_060.0, 6.25)), Some((2.0, 120.0, 6.25)), None]);
         assert_eq!(sampler.sample(&apps, 5.0)[0].1.requests(), 0.0);
     }
 }

@@ -40,8 +40,7 @@ fn plan(ctx: &mut LeaderContext<'_>, key: String) {
     if let Some(step) = steps.into_iter().find(is_due).filter(|_| work.running.is_none()) {
         match step.clone() {
             VolumeStep::Call { node, label, action } => {
-                let has_generations = ctx.state.volumes.disk(node).is_some();
-                work.running = Some((ctx.start_task(Task::Volume { node, label, action, has_generations }), step));
+                work.running = Some((ctx.start_task(Task::Volume { node, label, action }), step));
             }
             VolumeStep::Propose(change) => {
                 ctx.propose(change);
