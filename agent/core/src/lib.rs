@@ -33,6 +33,8 @@
 //! This crate has no clock, randomness, sockets or files. It does not know an app's command or environment: the live agent keeps the whole
 //! spec by its digest. It does not place replicas: it obeys an order, or rejects it with a reason.
 
+#![cfg_attr(not(test), deny(clippy::float_arithmetic, clippy::print_stdout, clippy::print_stderr))]
+
 mod activity;
 mod adopt;
 mod allowances;

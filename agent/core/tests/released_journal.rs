@@ -1,6 +1,8 @@
 //! Records that released agents have stored must keep their meaning and their bytes. When this test fails after a rename, give the field or
 //! variant its old name with `#[serde(rename = "...")]`; never change the data.
 
+#![expect(clippy::disallowed_methods, reason = "reads its cases from files")]
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -19,6 +19,8 @@
 //! | `step` | `Core` |
 //! | `view`, `invariants` | what people see, and what must always hold |
 
+#![cfg_attr(not(test), deny(clippy::float_arithmetic, clippy::print_stdout, clippy::print_stderr))]
+
 pub mod admission;
 pub mod autoscale;
 pub mod capacity;

@@ -18,6 +18,8 @@
 //! The member holds back messages that depend on unwritten data until [`Member::persisted`] is called. It reports itself as leader only when
 //! all commands of earlier terms are applied, so that no decision is based on an old model. Followers reject proposals and name the leader.
 
+#![cfg_attr(not(test), deny(clippy::float_arithmetic, clippy::print_stdout, clippy::print_stderr))]
+
 mod actions;
 mod config;
 mod errors;

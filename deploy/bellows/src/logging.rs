@@ -28,6 +28,7 @@ pub fn start_quiet() {
     start_with("warn,raft_engine=error");
 }
 
+#[expect(clippy::disallowed_methods, reason = "escapes the fields of log entries")]
 fn start_with(default_filter: &str) {
     let filter = EnvFilter::try_from_env("BELLOWS_LOG").unwrap_or_else(|_| EnvFilter::new(default_filter));
     FILTER.get_or_init(|| filter.to_string());

@@ -7,6 +7,7 @@
 //!
 //! Without the default feature `server`, it is the client for Linux and macOS, and lacks the commands in `cli::server`.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 // Shared modules have parts that only server commands use. The full build finds code that no command uses.
 #![cfg_attr(not(feature = "server"), allow(dead_code))]
 

@@ -27,6 +27,7 @@ pub fn one_line(line: &str) -> String {
 }
 
 /// Prints the escaped text and a line end to stderr.
+#[expect(clippy::print_stderr, reason = "escapes for all others")]
 pub fn to_stderr(message: &str) {
     eprintln!("{}", text(message));
 }

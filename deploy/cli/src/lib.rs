@@ -4,6 +4,8 @@
 //! controller), [`requests`] and [`log_stream`] (use it), [`output`] (tables and JSON), [`escape`] (control characters in them),
 //! [`execution`] and [`signals`] (the process).
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 pub mod app_log_stream;
 pub mod connection;
 pub mod escape;

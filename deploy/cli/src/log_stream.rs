@@ -1,6 +1,5 @@
 //! Log stream of one replica. Every chunk has a position, from which the stream resumes when the connection breaks.
 
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use bellows_proto::operator::{LogChunk, LogsRequest};
@@ -92,10 +91,11 @@ pub struct LogPrinter(Option<StreamEscaper>);
 
 impl Default for LogPrinter {
     fn default() -> Self {
-        Self(std::io::stdout().is_terminal().then(StreamEscaper::default))
+        Self(output::is_terminal().then(StreamEscaper::default))
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "escapes logs for a terminal, and keeps them exact in pipes and files")]
 impl LogPrinter {
     /// Writes in another thread, so that the connection and its timers go on while a pager does not read.
     pub async fn print(&mut self, bytes: Vec<u8>) -> Result<(), Failure> {

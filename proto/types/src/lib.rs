@@ -2,6 +2,8 @@
 //!
 //! The crate is pure. With the feature `wire`, each type's conversion to and from its protobuf message stands beside the type.
 
+#![cfg_attr(not(test), deny(clippy::float_arithmetic, clippy::print_stdout, clippy::print_stderr))]
+
 pub mod account;
 mod address_range;
 pub mod allowance;

@@ -61,6 +61,7 @@ impl Runner {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each case")]
     fn parse_input(&mut self, words: &[&str]) -> Input {
         let replica = |at: usize| words[at].parse::<ReplicaId>().expect("a replica id");
         let number = |at: usize| words[at].parse::<u32>().expect("a number");

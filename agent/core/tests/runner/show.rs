@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use bellows_agent_core::{Activity, Effect, Record, ReplicaEndpoint, ReplicaReport};
 
+#[expect(clippy::too_many_lines, reason = "one arm for each case")]
 pub fn show_effect(effect: &Effect) -> String {
     match effect {
         Effect::Persist(record) => format!("persist {}", show_record(record)),

@@ -2,6 +2,8 @@
 //!
 //! `BELLOWS_UPDATE=1 cargo test -p bellows-core --test scenarios` rewrites the results. Review the difference before you commit it.
 
+#![expect(clippy::disallowed_methods, reason = "reads its cases from files")]
+
 use std::collections::BTreeMap;
 use std::path::Path;
 

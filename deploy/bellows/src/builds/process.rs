@@ -1,5 +1,7 @@
 //! Runs builders. A signal becomes an error, so that the caller removes its temporary files.
 
+#![expect(clippy::disallowed_methods, reason = "escapes the builder's output as a stream")]
+
 use std::io::Write;
 use std::process::{Command, ExitStatus, Stdio};
 

@@ -61,6 +61,7 @@ pub fn run(arguments: DemoAppArgs) -> Result<(), Failure> {
     run_server(arguments.abrupt).map_err(|error| Failure::from_error(&error))
 }
 
+#[expect(clippy::print_stdout, reason = "runs in a replica, and writes to its log")]
 fn run_server(abrupt: bool) -> Result<(), DemoError> {
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port(std::env::var("PORT").ok())?));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(DemoError::Prepare)?;

@@ -1,7 +1,6 @@
 //! `bellows controller`.
 
 use std::convert::Infallible;
-use std::io::IsTerminal;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -201,7 +200,7 @@ async fn print_ready(controller: &Controller, globals: &Globals) -> Result<(), F
     output::line(&format!("dashboard   http://{dashboard}"))?;
     output::line(&format!("credential  {credential}"))?;
     // systemd writes stdout to the journal, where other users may read the token.
-    match token.filter(|_| std::io::stdout().is_terminal()) {
+    match token.filter(|_| output::is_terminal()) {
         Some(token) => output::line(&format!(
             "To add a server, run on it within 1h:\n  bellows agent --controller {address} --token {token}"
         )),

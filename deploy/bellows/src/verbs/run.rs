@@ -1,7 +1,5 @@
 //! `bellows run`.
 
-use std::io::IsTerminal;
-
 use bellows_proto::operator::{Run, StartRunRequest};
 use bellows_types::capability::JOBS;
 use clap::Args;
@@ -78,7 +76,7 @@ pub async fn run(arguments: RunOnceArgs, globals: &Globals) -> Result<(), Failur
         let text = format!("run {0} of {1} requested; `bellows job logs {0} --follow` waits for it", run.id, run.app);
         return output::result(globals, &output::views::RunView::from(&run), &text);
     }
-    if !arguments.is_interactive() && !std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {
+    if !arguments.is_interactive() && !output::is_terminal() && output::stderr_is_terminal() {
         output::message!(
             "note: the output is the run's log, and includes its errors; add -i for exactly what the program writes"
         );

@@ -1,7 +1,5 @@
 //! `bellows top`.
 
-use std::io::IsTerminal;
-
 use bellows_proto::operator::ListAppsRequest;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
@@ -57,7 +55,7 @@ struct TopRow {
 pub async fn run(mut arguments: TopArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
     let scope = arguments.tenants.all(&connection);
-    arguments.list.watch |= std::io::stdout().is_terminal() && !globals.json();
+    arguments.list.watch |= crate::output::is_terminal() && !globals.json();
     let key = |row: &TopRow| match arguments.sort {
         SortBy::Cpu => row.cpu_milli as f64,
         SortBy::Memory => row.memory_bytes as f64,

@@ -1,13 +1,12 @@
-//! Checks the source code of the whole workspace against the project's rules.
+//! Checks the project's rules that clippy (`clippy.toml`) and cargo-deny (`.cargo/deny.toml`) cannot check.
 //!
 //! Each rule is a function from source code to a list of violations, with tests of its own: `dependencies` (between crates), `imports`
-//! (between modules), `printing` (only with control characters escaped), `purity` (no clocks, randomness or I/O in pure crates), `sizes` (of functions and files), `type_names` (no
-//! duplicates), `unrun_tests` (none passes or vanishes without running), `workspace` (lints and top-level entries). `exceptions` lists the violations that still exist.
+//! (between modules), `purity` (of pure crates), `sizes` (of files), `type_names` (no duplicates), `unrun_tests` (none passes or
+//! vanishes without running), `workspace` (lints and top-level entries). `exceptions` lists the violations that still exist.
 
 mod dependencies;
 mod exceptions;
 mod imports;
-mod printing;
 mod purity;
 mod sizes;
 mod source;
@@ -69,12 +68,37 @@ fn describe(rule: &str, violations: &[String]) -> String {
 }
 
 #[test]
-fn crates_have_only_allowed_dependencies() {
-    let packages: Vec<_> = metadata().packages.iter().map(dependencies::Crate::new).collect();
-    check(
-        "dependencies between crates (the allowed ones are in dependencies.rs)",
-        &dependencies::violations(&packages),
-    );
+fn pure_crates_have_only_pure_dependencies() {
+    let packages = metadata().packages;
+    let pure = packages.iter().filter(|package| dependencies::PURE.contains(&package.name.as_str()));
+    let impure: Vec<_> = pure.flat_map(dependencies::impure).collect();
+    check("dependencies of pure crates (the allowed ones are in dependencies.rs)", &impure);
+}
+
+#[test]
+fn cargo_deny_knows_every_crate() {
+    let bans = std::fs::read_to_string(root().join(".cargo/deny.toml")).expect("it is in the repository");
+    let packages = metadata().packages.into_iter();
+    let libraries = packages.filter(|package| package.targets.iter().any(|it| it.is_lib() || it.is_proc_macro()));
+    let names = libraries.map(|package| package.name.to_string());
+    let restricted = names.filter(|name| !dependencies::EVERYWHERE.contains(&name.as_str()));
+    let missing: Vec<_> = restricted.filter(|name| !bans.contains(&format!("crate = \"{name}\""))).collect();
+    check("crates that are missing in the bans of .cargo/deny.toml", &missing);
+}
+
+#[test]
+fn the_clippy_settings_of_a_crate_repeat_those_of_the_workspace() {
+    let shared = std::fs::read_to_string(root().join("clippy.toml")).expect("it is in the repository");
+    let mut missing = Vec::new();
+    for package in metadata().packages {
+        let path = package.manifest_path.with_file_name("clippy.toml");
+        if path.exists() || dependencies::PURE.contains(&package.name.as_str()) {
+            let own = std::fs::read_to_string(&path).unwrap_or_default();
+            let lines = shared.lines().filter(|line| !line.starts_with('#') && !own.contains(line));
+            missing.extend(lines.map(|line| format!("{path} lacks {line}")));
+        }
+    }
+    check("settings of clippy", &missing);
 }
 
 #[test]
@@ -91,14 +115,9 @@ fn the_production_code_follows_the_rules() {
     let crates: Vec<_> = metadata.packages.iter().map(ParsedCrate::new).collect();
     let graphs: Vec<_> = crates.iter().map(ParsedCrate::module_graph).collect();
     let pure = crates.iter().filter(|one| dependencies::PURE.contains(&one.name()));
-    let commands = crates.iter().filter(|one| ["bellows", "bellows-cli"].contains(&one.name()));
     let rules = [
-        ("pure crates: pass times, random values and data as arguments", in_each_file(pure, purity::violations)),
-        (
-            "printing: use `output::line`, `output::text`, `output::message!` or `output::set_bar_message`",
-            in_each_file(commands, printing::violations),
-        ),
-        ("sizes: split long functions and files", in_each_file(crates.iter(), sizes::violations)),
+        ("pure crates: no asynchronous code, floats or `std::os`", in_each_file(pure, purity::violations)),
+        ("sizes: split long files", in_each_file(crates.iter(), sizes::violations)),
         ("circular imports between folders", graphs.iter().flat_map(ModuleGraph::circles).collect()),
         ("imports from a lower layer to a higher one", graphs.iter().flat_map(ModuleGraph::layer_violations).collect()),
         ("public types with the same name: rename one", duplicate_type_names(&crates)),

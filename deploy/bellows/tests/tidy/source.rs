@@ -45,8 +45,8 @@ impl Source {
         self.tests.iter().any(|range| range.contains(&line))
     }
 
-    pub fn production_lines(&self, lines: RangeInclusive<usize>) -> usize {
-        self.code.range(lines).filter(|line| !self.in_tests(**line)).count()
+    pub fn production_lines(&self) -> usize {
+        self.code.iter().filter(|line| !self.in_tests(**line)).count()
     }
 }
 
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn comments_blank_lines_and_tests_do_not_count() {
         let source = Source::new(Path::new("x.rs"), TEXT.to_owned());
-        assert_eq!(source.production_lines(1..=usize::MAX), 3);
+        assert_eq!(source.production_lines(), 3);
         assert!(source.in_tests(8) && source.in_tests(10) && !source.in_tests(5));
     }
 

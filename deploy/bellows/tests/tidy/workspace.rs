@@ -9,11 +9,12 @@ const OPTIONAL_ENTRIES: [&str; 7] =
 
 /// The only crate with `unsafe`. A crate cannot relax the inherited `forbid(unsafe_code)`, so it has its own list of lints.
 const OWN_LINTS: &str = "bellows-runtime";
-const REQUIRED_LINTS: [&str; 5] = [
+const REQUIRED_LINTS: [&str; 6] = [
     "unwrap_used = \"deny\"",
     "todo = \"deny\"",
     "unimplemented = \"deny\"",
     "dbg_macro = \"deny\"",
+    "too_many_lines = \"deny\"",
     "undocumented_unsafe_blocks = \"deny\"",
 ];
 

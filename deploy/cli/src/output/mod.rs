@@ -1,7 +1,9 @@
 //! Output of commands: tables for people, JSON for programs.
 //!
 //! All text passes through [`escape`] here, so that callers need not know which parts come from apps, files or servers.
-//! `deploy/bellows/tests/tidy` refuses other ways to print.
+//! `clippy.toml` refuses other ways to print.
+
+#![expect(clippy::disallowed_methods, reason = "escapes for all others")]
 
 mod table;
 
@@ -50,9 +52,18 @@ pub fn text(text: &str) -> Result<(), Failure> {
     bytes(escape::text(text).as_bytes())
 }
 
+/// Returns whether stdout is a terminal.
+pub fn is_terminal() -> bool {
+    std::io::stdout().is_terminal()
+}
+
+pub fn stderr_is_terminal() -> bool {
+    std::io::stderr().is_terminal()
+}
+
 /// Clears a terminal, or prints an empty line elsewhere.
 pub fn next_screen() -> Result<(), Failure> {
-    bytes(if std::io::stdout().is_terminal() { b"\x1b[H\x1b[2J" } else { b"\n" })
+    bytes(if is_terminal() { b"\x1b[H\x1b[2J" } else { b"\n" })
 }
 
 /// Prints bytes unchanged. Only for terminal sessions, and for data that goes to a pipe or a file.
@@ -64,11 +75,7 @@ pub fn bytes(data: &[u8]) -> Result<(), Failure> {
 
 /// Returns a bar on stderr. It is hidden with JSON output and without a terminal.
 pub fn progress_bar(json: bool) -> indicatif::ProgressBar {
-    if json || !std::io::stderr().is_terminal() {
-        indicatif::ProgressBar::hidden()
-    } else {
-        indicatif::ProgressBar::new(0)
-    }
+    if json || !stderr_is_terminal() { indicatif::ProgressBar::hidden() } else { indicatif::ProgressBar::new(0) }
 }
 
 pub fn set_bar_prefix(bar: &indicatif::ProgressBar, text: &str) {

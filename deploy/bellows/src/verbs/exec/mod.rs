@@ -1,5 +1,7 @@
 //! `bellows exec`.
 
+#![expect(clippy::disallowed_methods, reason = "a terminal session passes bytes")]
+
 mod terminal;
 
 use std::collections::BTreeMap;

@@ -1,7 +1,6 @@
 //! Reads the logs that the nodes keep for each app. They have the time of each line, and the lines of ended replicas.
 
 use std::collections::VecDeque;
-use std::io::IsTerminal;
 
 use bellows_cli::app_log_stream::AppLogStream;
 use bellows_cli::log_stream::LogPrinter;
@@ -97,7 +96,7 @@ async fn of_app(
     };
     let expected: Vec<_> = expected.into_iter().filter_map(|one| one.id).collect();
     // Scripts rely on lines without a prefix. A person is better off with one on every line, because more replicas may come.
-    let is_for_script = !arguments.timestamps && !std::io::stdout().is_terminal();
+    let is_for_script = !arguments.timestamps && !output::is_terminal();
     let only_replica = expected.first().copied().filter(|_| expected.len() == 1 && is_for_script);
     if arguments.since.is_some() {
         return Ok((request(filter), only_replica));

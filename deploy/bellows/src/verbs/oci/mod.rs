@@ -3,6 +3,8 @@
 //! Callers (podman, conmon, containerd) start a process for each command and wait for it. So `main` handles it first, without threads, an async runtime or
 //! logging.
 
+#![expect(clippy::disallowed_methods, reason = "answers podman and containerd in the formats of runc")]
+
 mod arguments;
 mod report;
 mod sealed;

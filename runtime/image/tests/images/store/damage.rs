@@ -21,6 +21,7 @@ fn rewrite(layout: &Path, name: &str, from: &str, to: &str) -> TestResult {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of cases")]
 fn damaged_layouts_are_refused() -> TestResult {
     check_damage(
         "truncated layer",
