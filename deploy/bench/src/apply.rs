@@ -53,7 +53,7 @@ async fn median_seconds(program: &Path, arguments: &Arguments, globals: &Globals
     let file = cluster.folder().join("apps.yaml");
     std::fs::write(&file, (1..=arguments.apps).map(app_file).collect::<String>())?;
     let mut apply = Command::new(program);
-    apply.args(["apply", "-f"]).arg(&file).arg("--credential").arg(&cluster.processes.credential);
+    apply.args(["apply", "-f"]).arg(&file).arg("--credential").arg(cluster.processes.credential());
     environment::run(&mut apply)?;
     let mut samples = Vec::new();
     for _ in 0..arguments.runs {

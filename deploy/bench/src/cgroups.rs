@@ -1,4 +1,4 @@
-//! Moves measured processes into cgroups and reads their CPU time.
+//! Reads the CPU time of cgroups.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,16 +6,6 @@ use std::path::{Path, PathBuf};
 use bellows_cli::failure::Failure;
 
 const ROOT: &str = "/sys/fs/cgroup";
-
-/// Moves a process into this cgroup in every hierarchy that has it.
-pub fn enter(name: &str, pid: u32) -> Result<(), Failure> {
-    for path in everywhere(name) {
-        let file = path.join("cgroup.procs");
-        fs::write(&file, pid.to_string())
-            .map_err(|error| Failure::failed(format!("cannot move process {pid} to {}: {error}", path.display())))?;
-    }
-    Ok(())
-}
 
 /// Returns the CPU time of all its processes in user code and in the kernel.
 pub fn cpu_seconds(name: &str) -> Result<f64, Failure> {

@@ -1,16 +1,18 @@
 //! Three controller processes on the loopback address, and an app that serves as a register for writes.
 
 use std::path::Path;
-use std::process::Stdio;
+use std::process::Command;
 
 use bellows_cli::connection::Connection;
 use bellows_cli::failure::Failure;
 use bellows_cli::globals::Globals;
 use bellows_cli::requests;
+use bellows_local::loopback::controller_arguments;
+use bellows_local::spawned_server::{SpawnedServer, WhenDropped};
 use bellows_proto::operator::{ListAppsRequest, Member, StatusRequest, StatusResponse};
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::{Child, Command};
+use nix::sys::signal::Signal;
 
+use super::cluster_processes::failed;
 use super::test_cluster::{parse_app, poll, register_tiny_image, scale};
 
 /// No node has its label, so its number of replicas is only a stored value.
@@ -19,19 +21,19 @@ pub const REGISTER: &str =
 
 /// Kills its processes when dropped.
 pub struct ControllerGroup {
-    pub members: Vec<Child>,
+    pub members: Vec<SpawnedServer>,
     pub connection: Connection,
 }
 
 impl ControllerGroup {
     pub async fn start(folder: &Path, globals: &Globals) -> Result<Self, Failure> {
-        let mut members = vec![start_member(&folder.join("m1"), &[]).await?];
+        let mut members = vec![start_member(&folder.join("m1"), &[])?];
         let mut connection =
             Connection::open(&Globals { credential: Some(folder.join("m1/credential.json")), ..globals.clone() })?;
         create_register(&mut connection, &folder.join("m1/images")).await?;
         for name in ["m2", "m3"] {
             let token = requests::member_token(&mut connection, Default::default()).await?.token;
-            members.push(start_member(&folder.join(name), &["--join", connection.address(), "--token", &token]).await?);
+            members.push(start_member(&folder.join(name), &["--join", connection.address(), "--token", &token])?);
         }
         healthy_leader(&mut connection).await?;
         Ok(Self { members, connection })
@@ -44,23 +46,15 @@ impl ControllerGroup {
     pub async fn term(&mut self) -> Result<u64, Failure> {
         Ok(self.status().await?.fence.unwrap_or_default().term)
     }
-
-    pub async fn end(self) -> Result<(), Failure> {
-        for mut member in self.members {
-            member.kill().await?;
-        }
-        Ok(())
-    }
 }
 
-async fn start_member(state: &Path, more: &[&str]) -> Result<Child, Failure> {
+fn start_member(state: &Path, more: &[&str]) -> Result<SpawnedServer, Failure> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["controller", "-ojson", "--listen=127.0.0.1:0", "--dashboard=127.0.0.1:0", "--state"]).arg(state);
-    let mut child = command.args(more).env("BELLOWS_LOG", "error").stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let ready = BufReader::new(child.stdout.take().expect("it is piped")).lines().next_line().await?;
-    ready
-        .map(|_| child)
-        .ok_or_else(|| Failure::failed("a controller of the benchmark did not start; see its message above"))
+    command.args(controller_arguments(state)).args(more).env("BELLOWS_LOG", "error");
+    let mut member =
+        SpawnedServer::spawn("a controller", &mut command, None, WhenDropped::Stop(Signal::SIGKILL)).map_err(failed)?;
+    member.first_line().map_err(failed)?;
+    Ok(member)
 }
 
 /// Waits until all members answer and vote, and returns the leader.

@@ -10,7 +10,6 @@ mod control;
 mod controller_group;
 mod crun;
 pub mod demo_image;
-mod dev_cluster;
 mod elastic;
 mod endurance;
 mod environment;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bellows_cli::failure::Failure;
 use bellows_controller::{Controller, ControllerConfig, Rules};
 use bellows_core::rules::RetirementCost;
-use serde_json::{Value, json};
+use bellows_local::loopback::ControllerAccess;
 use tokio::sync::oneshot;
 
 const TOKEN_LIFE: Duration = Duration::from_secs(600);
@@ -22,8 +22,8 @@ pub struct NewestFirstController {
 }
 
 impl NewestFirstController {
-    /// Starts the controller in a thread and returns the same ready message as `bellows controller --output json`.
-    pub fn start(state: &Path) -> Result<(Self, Value), Failure> {
+    /// Starts the controller in a thread.
+    pub fn start(state: &Path) -> Result<(Self, ControllerAccess), Failure> {
         let config = config(state);
         let (stop, stopped) = oneshot::channel();
         let (tell, reported) = mpsc::sync_channel(1);
@@ -64,16 +64,16 @@ fn config(state: &Path) -> ControllerConfig {
 
 async fn live(
     config: ControllerConfig,
-    tell: mpsc::SyncSender<Value>,
+    tell: mpsc::SyncSender<ControllerAccess>,
     stop: oneshot::Receiver<()>,
 ) -> Result<(), Failure> {
     let controller = Controller::start(config).await.map_err(|error| Failure::from_error(&error))?;
     let token = controller.create_token(TOKEN_LIFE).await.map_err(|error| Failure::from_error(&error))?;
-    let ready = json!({
-        "controller": format!("https://{}", controller.address()),
-        "credential": controller.credential_path().display().to_string(),
-        "token": token,
-    });
+    let ready = ControllerAccess {
+        controller: controller.address().to_string(),
+        credential: controller.credential_path().to_owned(),
+        token,
+    };
     if tell.send(ready).is_ok() {
         // Ends when the sender sends or is dropped.
         drop(stop.await);

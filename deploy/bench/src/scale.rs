@@ -9,12 +9,15 @@ use bellows_cli::failure::Failure;
 use bellows_cli::globals::Globals;
 use bellows_cli::requests;
 use bellows_image::Store;
+use bellows_local::loopback::dev_arguments;
+use bellows_local::servers::ReadyMessage;
+use bellows_local::spawned_server::{SpawnedServer, WhenDropped};
 use bellows_proto::operator as wire;
 use bellows_proto::types::{AppSpec, Resources, app_spec::Scale};
 use clap::Args;
+use nix::sys::signal::Signal;
 
-use super::cluster_processes::ClusterOptions;
-use super::dev_cluster::DevProcess;
+use super::cluster_processes::{ClusterOptions, failed};
 use super::many_alive::GROWTH_OF_FLOOR;
 use super::rows::{Row, quantile};
 use super::test_cluster::TestCluster;
@@ -100,11 +103,13 @@ impl Floor {
 async fn measure(arguments: Arguments, floor: Floor, globals: &Globals) -> Result<Vec<Row>, Failure> {
     let most = u64::from(arguments.replicas.max(arguments.many));
     let cpu_milli = most * CPU_MILLI / u64::from(arguments.nodes) + 1000;
-    let cluster = DevProcess::start(arguments.nodes, cpu_milli)?;
-    let globals = Globals { credential: Some(cluster.credential.clone()), ..globals.clone() };
+    let state = environment::folder()?;
+    let mut cluster = spawn_dev(state.path(), arguments.nodes, cpu_milli)?;
+    let ready: ReadyMessage = cluster.ready().map_err(failed)?;
+    let globals = Globals { credential: Some(ready.credential), ..globals.clone() };
     let mut connection = Connection::open(&globals)?;
     let sleeper = SleepApp { tenant: globals.tenant.clone(), seconds: rand::random_range(100_000_000..1_000_000_000) };
-    sleeper.declare(&mut connection, cluster.state.path()).await?;
+    sleeper.declare(&mut connection, state.path()).await?;
     let mut rows = Vec::new();
     for _ in 0..arguments.runs {
         rows.extend(up_and_down(&sleeper, &mut connection, arguments.replicas, floor).await?);
@@ -113,12 +118,22 @@ async fn measure(arguments: Arguments, floor: Floor, globals: &Globals) -> Resul
     if arguments.many > 0 {
         rows.extend(many(&sleeper, &mut connection, &cluster, &arguments, floor).await?);
         drop(cluster);
+        drop(state);
         rows.extend(on_one(&sleeper, arguments.many, floor, &globals).await?);
     }
     if let Some(other) = &arguments.beside {
         rows.push(beside(other, &sleeper, &arguments, &globals).await?);
     }
     Ok(rows)
+}
+
+/// Starts `bellows dev`, which runs the controller and all agents in one process.
+fn spawn_dev(state: &Path, nodes: u32, cpu_milli: u64) -> Result<SpawnedServer, Failure> {
+    // Reserved for this benchmark. Not the default range of `bellows dev`.
+    const RANGE: &str = "10.212.0.0/16";
+    let mut command = std::process::Command::new(environment::this_executable()?);
+    command.args(dev_arguments(state, RANGE)).args(["--nodes", &nodes.to_string(), "--cpu", &format!("{cpu_milli}m")]);
+    SpawnedServer::spawn("`bellows dev`", &mut command, None, WhenDropped::Stop(Signal::SIGINT)).map_err(failed)
 }
 
 async fn up_and_down(
@@ -138,7 +153,7 @@ async fn up_and_down(
 async fn many(
     sleeper: &SleepApp,
     connection: &mut Connection,
-    cluster: &DevProcess,
+    cluster: &SpawnedServer,
     arguments: &Arguments,
     floor: Floor,
 ) -> Result<[Row; 2], Failure> {
@@ -190,7 +205,7 @@ async fn grow_on_one(program: &Path, sleeper: &SleepApp, many: u32, globals: &Gl
     let mut cluster = TestCluster::start_with(program, globals, options).await?;
     sleeper.declare(&mut cluster.connection, cluster.processes.state.path()).await?;
     let seconds = sleeper.scale(&mut cluster.connection, many).await?;
-    Ok(Growth { seconds, agent_mib: memory::rss_kib(cluster.processes.agents[0].pid())? / 1024.0 })
+    Ok(Growth { seconds, agent_mib: memory::rss_kib(cluster.processes.agents[0].process.pid())? / 1024.0 })
 }
 
 /// The duration of its `sleep` distinguishes its processes from all others on the machine.

@@ -39,9 +39,9 @@ impl TestCluster {
     /// The same with another executable of Bellows.
     pub async fn start_with(program: &Path, globals: &Globals, options: ClusterOptions) -> Result<Self, Failure> {
         let processes = ClusterProcesses::start(program, options)?;
-        let globals = Globals { credential: Some(processes.credential.clone()), ..globals.clone() };
+        let globals = Globals { credential: Some(processes.credential().to_owned()), ..globals.clone() };
         let mut connection = Connection::open(&globals)?;
-        let names: Vec<String> = (1..=options.nodes).map(|number| format!("node-{number}")).collect();
+        let names: Vec<String> = (1..=options.nodes).map(bellows_local::loopback::node_name).collect();
         requests::nodes_up(&mut connection, &names).await?;
         Ok(Self { processes, connection, tenant: globals.tenant })
     }

@@ -1,6 +1,7 @@
 //! Creates, joins and deletes the cluster's directory in every cgroup hierarchy. The agents set the limits.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -62,9 +63,15 @@ pub fn make(below: &str) -> Result<bool, Error> {
 }
 
 pub fn join(below: &str) -> Result<(), Error> {
+    // For the kernel, 0 is the process that writes.
+    add(below, 0)
+}
+
+/// Moves a process into a directory that [`make`] has created.
+pub fn add(below: &str, pid: Pid) -> Result<(), Error> {
     for root in joined(Path::new(ROOT))? {
         let path = root.join(below);
-        fs::write(path.join("cgroup.procs"), "0").map_err(|source| Error::Join { path, source })?;
+        fs::write(path.join("cgroup.procs"), pid.to_string()).map_err(|source| Error::Join { path, source })?;
     }
     Ok(())
 }
@@ -77,6 +84,17 @@ pub fn exists(below: &str) -> bool {
 pub fn with_prefix(prefix: &str) -> BTreeSet<String> {
     let all = roots(Path::new(ROOT)).into_iter().flat_map(|root| children(&root));
     all.filter_map(|path| path.file_name()?.to_str()?.strip_prefix(prefix).map(str::to_owned)).collect()
+}
+
+/// Returns the directories with a matching name at any depth, relative to the root of their hierarchy.
+pub fn find(matches: impl Fn(&str) -> bool) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for root in roots(Path::new(ROOT)) {
+        let named =
+            subtree(&root).into_iter().filter(|path| path.file_name().and_then(OsStr::to_str).is_some_and(&matches));
+        found.extend(named.filter_map(|path| Some(path.strip_prefix(&root).ok()?.to_str()?.to_owned())));
+    }
+    found
 }
 
 /// Returns all processes in the directory and below it. A v2 hierarchy lists 0 for a process that ends during the

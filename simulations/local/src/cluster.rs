@@ -14,7 +14,7 @@ use crate::names::{CGROUP_PREFIX, ClusterName, FOLDER, HostName, nearest};
 use crate::plan::{Host, HostRole, Plan, UnknownHost};
 use crate::processes::{Pid, ProcessSelector};
 use crate::servers::{self, ReadyMessage};
-use crate::{cgroup, enter, network, processes, state};
+use crate::{cgroup, enter, network, processes, spawned_server, state};
 
 /// Time for processes to end after a signal.
 pub(crate) const GRACE: Duration = Duration::from_secs(10);
@@ -58,7 +58,7 @@ pub enum Error {
     #[error(transparent)]
     Network(#[from] network::Error),
     #[error(transparent)]
-    Server(#[from] servers::Error),
+    Server(#[from] spawned_server::Error),
     #[error(transparent)]
     State(#[from] state::Error),
 }
@@ -106,7 +106,7 @@ impl Cluster {
         }
         let step = || if keep_going() { Ok(()) } else { Err(Error::Interrupted) };
         state::make_folder(&name.folder())?;
-        servers::hold(program, &name, &HostName::wire())?.held()?;
+        servers::hold(program, &name, &HostName::wire())?.expect_line(enter::READY)?;
         step()?;
         let plan = plan.within(network::create_switch(&name, range)?);
         state::save_plan(&plan)?;
@@ -116,7 +116,7 @@ impl Cluster {
             cgroup::make(&enter::system_cgroup(&name, &host.name))?;
             holders.push(servers::hold(program, &name, &host.name)?);
         }
-        holders.into_iter().try_for_each(servers::StartingServer::held)?;
+        holders.into_iter().try_for_each(|mut holder| holder.expect_line(enter::READY))?;
         for host in &plan.hosts {
             step()?;
             network::attach(&name, host)?;
@@ -148,7 +148,7 @@ impl Cluster {
     }
 
     fn start_member(&self, host: &Host, token: Option<&str>) -> Result<ReadyMessage, Error> {
-        let greeting: ReadyMessage = servers::serve(&self.program, &self.plan, host, token)?.greeting()?;
+        let greeting: ReadyMessage = servers::serve(&self.program, &self.plan, host, token)?.ready()?;
         if let Some(token) = &greeting.token {
             state::save_token(&self.plan.name, token)?;
         }
@@ -170,8 +170,8 @@ impl Cluster {
         let token = token.ok_or_else(|| Error::NoToken(self.plan.name.folder()))?;
         let start = |host| servers::serve(&self.program, &self.plan, host, Some(&token));
         let started: Vec<_> = self.plan.of(HostRole::Agent).map(start).collect::<Result<_, _>>()?;
-        for agent in started {
-            let _greeting: serde_json::Value = agent.greeting()?;
+        for mut agent in started {
+            let _greeting: serde_json::Value = agent.ready()?;
         }
         Ok(())
     }
@@ -271,8 +271,8 @@ impl Cluster {
             HostRole::Member => self.start_member(host, None).map(drop)?,
             HostRole::Agent => {
                 let token = state::token(&self.plan.name)?;
-                let started = servers::serve(program, &self.plan, host, token.as_deref())?;
-                let _greeting: serde_json::Value = started.greeting()?;
+                let mut started = servers::serve(program, &self.plan, host, token.as_deref())?;
+                let _greeting: serde_json::Value = started.ready()?;
             }
         }
         Ok(self.processes(host, server_process(host.role)).first().copied())

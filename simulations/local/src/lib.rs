@@ -15,6 +15,9 @@
 //! Reading order: [`names`], [`plan`] (hosts and addresses), [`faults`] (partitions, slow links and their rules), [`cluster`] (the
 //! commands), [`provider`] (hosts for node pools), then [`cgroup`], [`processes`], [`enter`], [`network`], [`servers`], [`state`].
 //!
+//! [`spawned_server`] starts and stops every server process. [`loopback`] uses it for the clusters of benchmarks and
+//! tests that need no simulated hosts.
+//!
 //! Hosts share the process, mount and user namespaces of the machine, so that all processes are visible from outside. There is one
 //! controller; names, addresses and the plan allow for more.
 
@@ -22,12 +25,14 @@ pub mod cgroup;
 pub mod cluster;
 pub mod enter;
 pub mod faults;
+pub mod loopback;
 pub mod names;
 pub mod network;
 pub mod plan;
 pub mod processes;
 pub mod provider;
 pub mod servers;
+pub mod spawned_server;
 pub mod state;
 
 pub use cluster::{Cluster, Error};

@@ -69,6 +69,11 @@ pub fn kill_and_wait(pids: &BTreeSet<Pid>, timeout: Duration) -> usize {
     signal_and_wait(pids, Signal::KILL, timeout)
 }
 
+/// Returns whether the process has ended within `timeout`.
+pub fn exits_within(pid: Pid, timeout: Duration) -> bool {
+    wait(&mut hold(pid).into_iter().collect(), timeout) == 0
+}
+
 fn hold(pid: Pid) -> Option<OwnedFd> {
     let pid = rustix::process::Pid::from_raw(pid.cast_signed())?;
     pidfd_open(pid, PidfdFlags::empty()).ok()

@@ -29,11 +29,11 @@ pub fn create(cluster: &ClusterName, program: &Path, order: ServerOrder) -> Resu
     let host = plan.add(&spec, server)?;
     state::save_plan(&plan)?;
     cgroup::make(&enter::system_cgroup(cluster, &host.name))?;
-    servers::hold(program, cluster, &host.name)?.held()?;
+    servers::hold(program, cluster, &host.name)?.expect_line(enter::READY)?;
     network::attach(cluster, &host)?;
-    let agent = servers::serve(program, &plan, &host, Some(&token))?;
+    let mut agent = servers::serve(program, &plan, &host, Some(&token))?;
     drop(lock);
-    Ok(agent.greeting::<serde_json::Value>().map(drop)?)
+    Ok(agent.ready::<serde_json::Value>().map(drop)?)
 }
 
 pub fn list(cluster: &ClusterName, pool: &str) -> Result<Vec<String>, Error> {

@@ -8,10 +8,11 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use bellows_local::loopback::{controller_arguments, set_flag};
 use bellows_testkit::isolation;
 
 use crate::executable::{Outcome, command, outcome};
-use crate::servers::{self, Disk, ServerProcess, check, controller, controller_command, dev_command};
+use crate::servers::{self, Disk, ServerProcess, check, controller, dev_command};
 
 /// Returns the outcome of a start that must fail.
 fn failed(started: Result<ServerProcess, Outcome>) -> Outcome {
@@ -54,12 +55,10 @@ fn a_port_in_use() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("a bound socket").to_string();
     for flag in ["--listen", "--dashboard"] {
-        let mut words = controller_command(&state, &[]);
-        let args: Vec<_> = words.get_args().map(ToOwned::to_owned).collect();
-        let at = args.iter().position(|arg| arg == flag).expect("the flag is given");
-        words = command(Path::new("/nonexistent"), &[]);
-        words
-            .args(args.iter().enumerate().map(|(n, arg)| if n == at + 1 { address.as_ref() } else { arg.as_os_str() }));
+        let mut arguments = controller_arguments(&state);
+        set_flag(&mut arguments, flag, &address);
+        let mut words = command(Path::new("/nonexistent"), &[]);
+        words.args(arguments);
         let error = failed(servers::start(words));
         check(
             &error,

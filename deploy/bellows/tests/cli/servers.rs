@@ -1,15 +1,14 @@
 //! Starts controllers, agents and `dev` clusters as processes, and provides small disks.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
+use bellows_local::loopback::{controller_arguments, dev_arguments};
+use bellows_local::spawned_server::{Error, SpawnedServer, WhenDropped};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::executable::{Outcome, command};
@@ -19,7 +18,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running server process. Stopped when dropped.
 pub struct ServerProcess {
-    child: Child,
+    process: SpawnedServer,
     /// The JSON line that it prints when it is ready.
     pub ready: Value,
     stderr: PathBuf,
@@ -30,34 +29,28 @@ pub struct ServerProcess {
 pub fn start(mut command: Command) -> Result<ServerProcess, Outcome> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let stderr = folder.path().join("stderr");
-    let file = File::create(&stderr).expect("a temporary file");
-    let mut child = command.stdout(Stdio::piped()).stderr(file).spawn().expect("the executable starts");
-    match first_line(&mut child) {
-        Some(ready) => Ok(ServerProcess { child, ready, stderr, _folder: folder }),
-        None => {
-            let status = wait(&mut child).unwrap_or_else(|| panic!("it closed its stdout and does not exit"));
-            Err(Outcome { code: status.code().unwrap_or(-1), out: String::new(), err: read(&stderr) })
-        }
+    // SIGTERM lets it stop its launchers and replicas.
+    let process = SpawnedServer::spawn("the server", &mut command, Some(&stderr), WhenDropped::Stop(Signal::SIGTERM));
+    let process = process.expect("the executable starts");
+    let mut server = ServerProcess { process, ready: Value::Null, stderr, _folder: folder };
+    match server.process.ready() {
+        Ok(ready) => Ok(ServerProcess { ready, ..server }),
+        Err(Error::Ended { .. }) => Err(server.wait()),
+        Err(error) => panic!("{error}"),
     }
 }
 
 /// Starts a controller on free ports.
 pub fn controller(state: &Path, more: &[&str]) -> Result<ServerProcess, Outcome> {
-    start(controller_command(state, more))
-}
-
-pub fn controller_command(state: &Path, more: &[&str]) -> Command {
-    let words = ["controller", "-o", "json", "--listen", "127.0.0.1:0", "--dashboard", "127.0.0.1:0", "--state"];
-    let mut command = command(Path::new("/nonexistent"), &words);
-    command.arg(state).args(more);
-    command
+    let mut command = command(Path::new("/nonexistent"), &[]);
+    command.args(controller_arguments(state)).args(more);
+    start(command)
 }
 
 /// `bellows dev` with one node on free ports.
 pub fn dev_command(state: &Path, range: &str) -> Command {
-    let words = ["dev", "-o", "json", "--nodes", "1", "--listen", "127.0.0.1:0", "--dashboard", "127.0.0.1:0"];
-    let mut command = command(Path::new("/nonexistent"), &words);
-    command.args(["--range", range, "--state"]).arg(state);
+    let mut command = command(Path::new("/nonexistent"), &[]);
+    command.args(dev_arguments(state, range)).args(["--nodes", "1"]);
     command.env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
     command
 }
@@ -80,7 +73,7 @@ impl ServerProcess {
     }
 
     pub fn stderr(&self) -> String {
-        read(&self.stderr)
+        String::from_utf8_lossy(&fs::read(&self.stderr).expect("a temporary file")).into_owned()
     }
 
     /// Waits until stderr contains this text.
@@ -94,70 +87,20 @@ impl ServerProcess {
 
     /// Waits until it exits by itself.
     pub fn wait(mut self) -> Outcome {
-        let status = wait(&mut self.child).unwrap_or_else(|| panic!("it does not exit: {}", read(&self.stderr)));
+        let status = self.process.wait(TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
         Outcome { code: status.code().unwrap_or(-1), out: String::new(), err: self.stderr() }
     }
 
     /// Stops it with SIGTERM.
-    pub fn stop(self) -> Outcome {
-        self.signal(Signal::SIGTERM);
+    pub fn stop(mut self) -> Outcome {
+        self.process.signal(Signal::SIGTERM).expect("it is our child");
         self.wait()
     }
 
     /// Simulates a power failure.
-    pub fn kill(self) {
-        self.signal(Signal::SIGKILL);
-        self.wait();
+    pub fn kill(mut self) {
+        self.process.kill().expect("it is our child");
     }
-
-    fn signal(&self, signal: Signal) {
-        kill(pid(&self.child), signal).expect("it is running");
-    }
-}
-
-impl Drop for ServerProcess {
-    fn drop(&mut self) {
-        // SIGTERM lets it stop its launchers and replicas.
-        if matches!(self.child.try_wait(), Ok(None)) {
-            self.signal(Signal::SIGTERM);
-            if wait(&mut self.child).is_none() {
-                let _ = self.child.kill().and_then(|()| self.child.wait());
-            }
-        }
-    }
-}
-
-fn pid(child: &Child) -> Pid {
-    Pid::from_raw(child.id().try_into().expect("process ids are small"))
-}
-
-fn read(path: &Path) -> String {
-    String::from_utf8_lossy(&fs::read(path).expect("a temporary file")).into_owned()
-}
-
-fn wait(child: &mut Child) -> Option<std::process::ExitStatus> {
-    let started = Instant::now();
-    while started.elapsed() < TIMEOUT {
-        if let Some(status) = child.try_wait().expect("it is our child") {
-            return Some(status);
-        }
-        std::thread::park_timeout(Duration::from_millis(5));
-    }
-    None
-}
-
-/// Reads the first line of stdout. Discards the rest, so that the pipe does not fill up.
-fn first_line(child: &mut Child) -> Option<Value> {
-    let mut lines = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
-    let (sender, receiver) = mpsc::sync_channel(1);
-    std::thread::spawn(move || {
-        // Fails if the test has timed out.
-        let _ = sender.send(lines.next());
-        lines.for_each(drop);
-    });
-    let line = receiver.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("it neither becomes ready nor exits"))?;
-    let line = line.expect("a pipe can be read");
-    Some(serde_json::from_str(&line).unwrap_or_else(|error| panic!("the first line is JSON: {error}: {line}")))
 }
 
 /// Checks the exit code and that the error contains all these texts.

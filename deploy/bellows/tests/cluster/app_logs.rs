@@ -236,8 +236,7 @@ fn output_that_a_full_disk_has_lost_is_reported() {
     machine(&["busybox"]);
     let disk = SmallDisk::mount();
     let cluster = ClusterProcesses::start_changed(BELLOWS.as_ref(), 1, |arguments| {
-        let at = arguments.iter().position(|argument| argument == "--state").expect("it has one");
-        arguments[at + 1] = disk.0.path().into();
+        bellows_local::loopback::set_flag(arguments, "--state", disk.0.path());
     });
     let cli = &cluster.cli;
     load_busybox(cli);

@@ -135,7 +135,7 @@ impl TwoHosts {
 impl Drop for TwoHosts {
     fn drop(&mut self) {
         for agent in &mut self.agents {
-            agent.kill_if_it_runs();
+            agent.kill();
             let output = agent.run_with("--clean-up");
             assert!(output.status.success() || std::thread::panicking(), "{output:?}");
         }

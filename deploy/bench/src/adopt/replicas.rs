@@ -14,7 +14,7 @@ use bellows_local::processes;
 use bellows_proto::operator as wire;
 use bellows_proto::types::{ReplicaId, ended};
 
-use crate::cluster_processes::ClusterOptions;
+use crate::cluster_processes::{ClusterOptions, failed};
 use crate::rows::Row;
 use crate::test_cluster::TestCluster;
 
@@ -101,10 +101,10 @@ impl AdoptionTest {
         let before = self.cluster.replicas().await?;
         let processes = self.processes();
         match blow {
-            Disruption::Kill => self.cluster.processes.agents[0].kill(),
+            Disruption::Kill => self.cluster.processes.agents[0].process.kill().map_err(failed)?,
             Disruption::Upgrade => {
-                self.cluster.processes.agents[0].install_upgrade(self.cluster.processes.state.path())?;
-                self.cluster.processes.agents[0].end()?;
+                self.cluster.processes.install_upgrade()?;
+                self.cluster.processes.agents[0].process.shut_down().map_err(failed)?;
             }
             Disruption::Launchers => drop(processes::kill_and_wait(&self.cluster.processes.launchers(), TIMEOUT)),
         }
@@ -137,7 +137,7 @@ impl AdoptionTest {
     /// Returns the seconds from the start of the next agent until the controller reports every running replica.
     async fn adopted(&mut self, blow: Disruption, ending: &[EndingReplica]) -> Result<Row, Failure> {
         let began = Instant::now();
-        self.cluster.processes.agents[0].begin()?;
+        self.cluster.processes.agents[0].respawn().map_err(failed)?;
         let wanted = self.replicas as usize - ending.len();
         let ended = |replica: &wire::Replica| ending.iter().any(|one| Some(one.id) == replica.id);
         let there = |replica: &&wire::Replica| replica.ready && !replica.unknown && !ended(replica);

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::apps::{self, PORT, POSTGRES_IMAGE, POSTGRES_PORT};
 use super::clients::{self, GrpcCalls, GrpcStream, LIFETIMES, Tallies, Tally, WebSocketClient};
-use crate::cluster_processes::ClusterOptions;
+use crate::cluster_processes::{ClusterOptions, failed};
 use crate::rows::Row;
 use crate::test_cluster::{OWN, TestCluster};
 use crate::traffic::HttpClient;
@@ -173,16 +173,17 @@ impl ServingTest {
     }
 
     fn interrupt(&mut self, interruption: Interruption) -> Result<Span, Failure> {
-        let folder = self.cluster.folder().to_owned();
-        let agent = &mut self.cluster.processes.agents[0];
         if interruption == Interruption::UpgradeAgent {
-            agent.install_upgrade(&folder)?;
+            self.cluster.processes.install_upgrade()?;
         }
-        let ingresses = agent.ingresses();
+        let ingresses = self.cluster.processes.ingress_processes(1);
+        let agent = &mut self.cluster.processes.agents[0];
         let began = SystemTime::now();
         match interruption {
-            Interruption::StopAgent | Interruption::UpgradeAgent => agent.end().and_then(|()| agent.restart())?,
-            Interruption::KillAgent => agent.restart()?,
+            Interruption::StopAgent | Interruption::UpgradeAgent => {
+                agent.process.shut_down().and_then(|()| agent.restart()).map_err(failed)?
+            }
+            Interruption::KillAgent => agent.restart().map_err(failed)?,
             Interruption::KillIngress if ingresses.is_empty() => {
                 return Err(Failure::failed("the node has no ingress"));
             }

@@ -64,7 +64,7 @@ pub async fn run(arguments: DashboardBenchArgs, globals: &Globals) -> Result<Vec
         Row::new("elections", (group.term().await? - first_term) as f64, "elections").at_most(0.0),
     ];
     drop(fleet);
-    group.end().await?;
+    drop(group);
     Ok(rows.into_iter().chain(of_cluster).collect())
 }
 

@@ -100,7 +100,8 @@ pub async fn run(arguments: Arguments, globals: &Globals) -> Result<Vec<Row>, Fa
     let nodes = Row::new("nodes up at the end", group.status().await?.nodes_up.into(), "nodes");
     rows.push(nodes.at_least((fleet.len() - 1).into()));
     drop(fleet);
-    group.end().await.map(|()| [rows, flood].concat())
+    drop(group);
+    Ok([rows, flood].concat())
 }
 
 /// Uses a cluster of its own, without agents, whose heartbeats would hide a small delay.
@@ -109,7 +110,8 @@ async fn measure_flood(length: Duration, globals: &Globals) -> Result<Vec<Row>, 
     let mut group = ControllerGroup::start(folder.path(), globals).await?;
     let leader = healthy_leader(&mut group.connection).await?;
     let rows = flood::measure(&mut group.connection, &leader.address, length).await?;
-    group.end().await.map(|()| rows)
+    drop(group);
+    Ok(rows)
 }
 
 /// Divides the replicas among the apps `app-0`, `app-1` and so on, and waits until all run.

@@ -7,10 +7,12 @@ use bellows_cli::failure::Failure;
 use bellows_cli::requests;
 use bellows_proto::operator::{EventsRequest, ListAppsRequest, ListReplicasRequest, RemoveAppRequest};
 use futures_util::TryStreamExt;
+use nix::sys::signal::Signal;
 
 use super::fleet::AgentFleet;
 use super::worker::AgentInstruction;
 use super::{APP, TIMEOUT, load};
+use crate::cluster_processes::failed;
 use crate::controller_group::{ControllerGroup, write_register};
 use crate::memory;
 use crate::rows::{Row, quantile};
@@ -27,7 +29,7 @@ pub(super) async fn at_rest(
     length: Duration,
     burners: u32,
 ) -> Result<Vec<Row>, Failure> {
-    let mut followers: Vec<u32> = group.members.iter().filter_map(|member| member.id()).collect();
+    let mut followers: Vec<u32> = group.members.iter().map(|member| member.pid()).collect();
     let leader = followers.remove(leader as usize - 1);
     let parts = [vec![leader], followers, fleet.pids()];
     tokio::time::sleep(SETTLING.min(length)).await;
@@ -125,7 +127,7 @@ pub(super) async fn dead_leader(
     tokio::time::sleep(SETTLING).await;
     let (before, term) = (fleet.seen(), group.term().await?);
     let killed = Instant::now();
-    group.members[leader as usize - 1].start_kill()?;
+    group.members[leader as usize - 1].signal(Signal::SIGKILL).map_err(failed)?;
     // A write may reach the leader until its process has exited.
     poll("the next write", async || {
         write_register(&mut group.connection, 1).await.ok()?;
@@ -148,7 +150,7 @@ pub(super) async fn dead_leader(
         failure = load::monitor(&successor.dashboard) => return Err(failure),
     };
 
-    let (after, pid) = (fleet.seen(), group.members[successor.id as usize - 1].id().unwrap_or_default());
+    let (after, pid) = (fleet.seen(), group.members[successor.id as usize - 1].pid());
     Ok(vec![
         Row::new("leader killed, to the next write", written.as_secs_f64(), "s").at_most(1.5),
         Row::new("leader killed, to all agents back", back.as_secs_f64(), "s").at_most(30.0),

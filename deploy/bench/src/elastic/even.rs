@@ -8,7 +8,6 @@ use bellows_cli::globals::Globals;
 use bellows_proto::operator::Replica;
 
 use crate::cluster_processes::ClusterOptions;
-use crate::environment;
 use crate::rows::Row;
 use crate::test_cluster::{OWN, TestCluster};
 use crate::traffic::{BackgroundLoad, TrafficKind};
@@ -34,7 +33,7 @@ pub async fn run(globals: &Globals) -> Result<Vec<Row>, Failure> {
     };
     let load = BackgroundLoad::begin(&[kind], &cluster.processes.ingresses, "web.bench");
     let (began, port) = (Instant::now(), cluster.processes.ingresses[0].port());
-    cluster.processes.add_agent(&environment::this_executable()?, port)?;
+    cluster.processes.add_agent(port)?;
     let (mut seen, mut even_after) = (BTreeSet::new(), None);
     while began.elapsed() < even_after.unwrap_or(Duration::from_secs(120)) + OBSERVATION {
         let replicas = cluster.replicas().await?;

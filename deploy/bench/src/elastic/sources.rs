@@ -83,7 +83,7 @@ impl QueueCluster {
     /// Returns the seconds of the agents with their ingresses, and of the controller.
     fn cpu(&self) -> Result<[f64; 2], Failure> {
         let processes = &self.cluster.processes;
-        let agents = processes.agents.iter().map(|agent| cpu_seconds(agent.cgroup())).sum::<Result<f64, _>>()?;
+        let agents = processes.agent_cgroups().iter().map(|cgroup| cpu_seconds(cgroup)).sum::<Result<f64, _>>()?;
         Ok([agents, cpu_seconds(&processes.controller_cgroup())?])
     }
 }

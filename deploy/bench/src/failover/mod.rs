@@ -87,7 +87,7 @@ async fn write(globals: &Globals) -> Result<Vec<Row>, Failure> {
             theirs.push(started.elapsed().as_secs_f64() * 1e3);
         }
     }
-    group.end().await?;
+    drop(group);
     let row = Row::new("one write, median", quantile(&mut own, 500), "ms");
     Ok(vec![if etcd.is_some() { row.at_most_times("etcd", quantile(&mut theirs, 500), 2.0) } else { row }])
 }

@@ -71,7 +71,7 @@ pub async fn run(duration: Duration, globals: &Globals) -> Result<Vec<Row>, Fail
     let (stalled, written) = tokio::join!(stall, write);
     stalled.and(written)?;
     let elections = group.term().await? - first_term;
-    group.end().await?;
+    drop(group);
     Ok(vec![
         Row::new("disk stalls", f64::from(stalls), "stalls"),
         Row::new("slowest write during stalls", slowest.as_secs_f64(), "s"),

@@ -74,7 +74,7 @@ async fn release(cluster: &mut TestCluster, layout: &Path, name: &str) -> Result
     fixtures::add_layer(layout, name, |layer| fixtures::add_noise(layer, TOP_LAYER_BYTES))?;
     let mut load = Command::new(environment::this_executable()?);
     load.args(["image", "load", "--pick", name, "--name", name]).arg(layout);
-    load.arg("--credential").arg(&cluster.processes.credential);
+    load.arg("--credential").arg(cluster.processes.credential());
     load.env("XDG_CACHE_HOME", layout.with_file_name("cache"));
     let store = cluster.folder().join("images");
     let before = disk_bytes(&store, &mut BTreeSet::new())?;

@@ -123,7 +123,7 @@ async fn first_start(
     let update = Some(Update::Options(RegistryOptions { plain_http: true, ..RegistryOptions::default() }));
     let request = UpdateRegistryRequest { host: registry.host.clone(), update, tenant: String::new() };
     cluster.connection.call(async |client| client.update_registry(request.clone()).await).await?;
-    let agent = cluster.processes.agents[0].pid();
+    let agent = cluster.processes.agents[0].process.pid();
     rustix::fs::sync();
     let (before, started) = (memory::rss_kib(agent)?, Instant::now());
     cluster.declare(&format!("name: pulled\nimage: {image}\ncommand: [{SLEEP}, '600']\n")).await?;

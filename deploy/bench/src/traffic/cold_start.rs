@@ -50,7 +50,7 @@ pub async fn rows(globals: &Globals, count: u32) -> Result<Vec<Row>, Failure> {
     rows.extend(pass(ingress, count, "with the controller", true).await?);
     cluster.wait_until_empty().await?;
     tokio::time::sleep(PUSHED).await;
-    cluster.processes.kill_controller();
+    cluster.processes.kill_controller()?;
     rows.extend(pass(ingress, count, "by allowance, the controller killed", true).await?);
     cluster.processes.restart_controller()?;
     cluster.wait_until_empty().await?;

@@ -59,7 +59,7 @@ impl ProxyComparison {
         let app = format!("{}:{}", replica.address, apps::NGINX_PORT).parse();
         let app =
             app.map_err(|error| Failure::failed(format!("invalid replica address {:?}: {error}", replica.address)))?;
-        let group = |at: usize| cluster.processes.agents[at].cgroup().to_owned();
+        let group = |at: usize| cluster.processes.agent_cgroups().swap_remove(at);
         let ingresses = &cluster.processes.ingresses;
         let mut proxies = vec![Proxy::ours("bellows", ingresses[own], raw_port, vec![group(own)])];
         proxies.extend(Proxy::haproxy(cluster.folder(), app).await?);

@@ -119,7 +119,7 @@ pub async fn rows(globals: &Globals, rule: Rule, app: WorkloadApp, cycles: u32) 
     let (began, at) = (Instant::now(), cycle(&mut cluster, cycles).await?);
     let seconds = began.elapsed().as_secs_f64();
     let counted = load.end().await?;
-    let logs: Vec<_> = cluster.processes.agents.iter().map(|agent| agent.log()).collect();
+    let logs: Vec<_> = cluster.processes.agents.iter().map(|agent| agent.launch.log.as_path()).collect();
     let judged = victim_audit::judge(&logs, &at, MANY - FEW)?;
     cluster.end().await?;
     let all: u64 = counted.iter().map(|(_, served, failed)| served + failed).sum();

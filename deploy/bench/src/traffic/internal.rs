@@ -65,7 +65,7 @@ async fn calls(cluster: &mut TestCluster, rounds: u32) -> Result<Vec<Row>, Failu
     ));
     let direct = SocketAddr::new(server.address.parse().map_err(|_| missing())?, 80);
     let (host, haproxy) = (File::open("/proc/thread-self/ns/net")?, Proxy::haproxy(cluster.folder(), direct).await?);
-    let agents: Vec<_> = cluster.processes.agents.iter().map(|agent| agent.cgroup().to_owned()).collect();
+    let agents = cluster.processes.agent_cgroups();
     let mut paths = vec![("direct", host.try_clone()?, direct, Vec::new())];
     for node in ["node-1", "node-2"] {
         let network = File::open(processes(&format!("BELLOWS_NODE={node}")).pop().ok_or_else(missing)?.join("ns/net"))?;

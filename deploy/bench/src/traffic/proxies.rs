@@ -97,7 +97,7 @@ impl Proxy {
         let proxy = Self { name, ingress, raw, cgroups: vec![group], child: Some(child) };
         // Workers that exist already are moved with it; later ones inherit the cgroup.
         for pid in proxy.pids() {
-            cgroups::enter(&proxy.cgroups[0], pid)?;
+            cgroup::add(&proxy.cgroups[0], pid).map_err(|error| Failure::from_error(&error))?;
         }
         let listens = async {
             while tokio::net::TcpStream::connect(ingress).await.is_err() {

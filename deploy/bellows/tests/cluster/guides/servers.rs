@@ -48,7 +48,7 @@ impl Services {
 impl Drop for Services {
     fn drop(&mut self) {
         if let Some(agent) = self.running.get_mut(&("agent", SERVERS[0])) {
-            agent.kill_if_it_runs();
+            agent.kill();
             let output = agent.clean_up();
             assert!(output.status.success() || std::thread::panicking(), "{output:?}");
         }
@@ -62,7 +62,7 @@ fn arguments(role: &str, server: &str, root: &Path) -> Vec<OsString> {
     let mut arguments = if role == "agent" {
         let [controller, token] = ["CONTROLLER", "TOKEN"].map(|name| setting(name).expect("an agent has it"));
         static RANGE: std::sync::LazyLock<String> = std::sync::LazyLock::new(next_range);
-        cluster_processes::agent(root, 1, &RANGE, controller, token).1
+        cluster_processes::plan(Path::new(BELLOWS), root, &RANGE).agent_arguments(1, controller, token)
     } else {
         let mut own = format!("controller --output json --listen {server}:7400 --dashboard {server}:7480");
         own.extend(setting("TOKEN").map(|token| format!(" --token {token}")));

@@ -1,19 +1,16 @@
 //! Runs a `bellows dev` cluster with its own folder, ports and addresses.
 
-use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus};
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::mpsc;
-use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use bellows_local::loopback::dev_arguments;
+use bellows_local::spawned_server::{SpawnedServer, WhenDropped, read_first_line};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::cli::{BELLOWS, Cli};
-
-const TIMEOUT: Duration = Duration::from_secs(120);
+use super::cli::{BELLOWS, Cli, field};
+use super::must;
 
 /// Returns the first address of a /16 that no other cluster of this test has.
 pub fn next_range() -> String {
@@ -24,7 +21,7 @@ pub fn next_range() -> String {
 /// Stops the cluster when dropped.
 #[derive(Debug)]
 pub struct DevCluster {
-    child: Child,
+    process: SpawnedServer,
     /// The ready message.
     pub ready: Value,
     pub cli: Cli,
@@ -43,64 +40,31 @@ impl DevCluster {
     }
 
     fn start_in(range: &str, state: &Path, more: &[&str]) -> Self {
-        let mut child = Command::new(BELLOWS)
-            .args(["dev", "--output", "json", "--listen", "127.0.0.1:0", "--dashboard", "127.0.0.1:0"])
-            .args(["--range", &format!("{range}/16"), "--state"])
-            .arg(state)
-            .args(more)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the executable was built");
-        let ready = first_line(&mut child);
-        let Some(ready) = ready else {
-            let ended = child.kill().and_then(|()| child.wait());
-            panic!("`bellows dev` printed no ready message within {TIMEOUT:?} ({ended:?})");
-        };
-        let credential = ready["credential"].as_str().expect("the line names the credential").to_owned();
-        Self { child, ready, cli: Cli::new(Path::new(&credential)), range: range.to_owned() }
+        let mut command = Command::new(BELLOWS);
+        command.args(dev_arguments(state, &format!("{range}/16"))).args(more);
+        let mut process =
+            must(SpawnedServer::spawn("`bellows dev`", &mut command, None, WhenDropped::Stop(Signal::SIGINT)));
+        let ready = must(process.ready());
+        Self { process, cli: Cli::new(Path::new(&field(&ready, "credential"))), ready, range: range.to_owned() }
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.pid()
     }
 
     /// Sends SIGINT and waits for the end.
     pub fn interrupt(&mut self) -> ExitStatus {
-        self.signal(Signal::SIGINT);
-        self.child.wait().expect("it is our child")
+        must(self.process.stop(Signal::SIGINT))
     }
 
     /// Sends SIGKILL and waits for the end.
-    pub fn kill(&mut self) -> ExitStatus {
-        self.signal(Signal::SIGKILL);
-        self.child.wait().expect("it is our child")
-    }
-
-    fn signal(&self, signal: Signal) {
-        let pid = Pid::from_raw(self.child.id().try_into().expect("process ids are small"));
-        kill(pid, signal).expect("it runs");
+    pub fn kill(&mut self) {
+        must(self.process.kill());
     }
 }
 
-impl Drop for DevCluster {
-    fn drop(&mut self) {
-        if matches!(self.child.try_wait(), Ok(None)) {
-            self.interrupt();
-        }
-    }
-}
-
-/// Returns the first line of the output. The rest is read and dropped, so that the pipe never fills.
+/// Waits for the first line of a program's output, which must be JSON.
 pub fn first_line(child: &mut Child) -> Option<Value> {
-    let out = BufReader::new(child.stdout.take().expect("stdout is piped"));
-    let (tell, received) = mpsc::sync_channel(1);
-    std::thread::spawn(move || {
-        let mut lines = out.lines();
-        // The receiver is gone when the test has timed out.
-        let _ = tell.send(lines.next());
-        lines.for_each(drop);
-    });
-    let line = received.recv_timeout(TIMEOUT).ok().flatten()?.ok()?;
+    let line = read_first_line(child).ok()?;
     Some(serde_json::from_str(&line).unwrap_or_else(|e| panic!("the first line is JSON: {e}: {line}")))
 }

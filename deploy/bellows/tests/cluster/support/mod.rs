@@ -21,3 +21,12 @@ pub fn machine(programs: &[&str]) {
     needs::programs(programs);
     isolation::own_network();
 }
+
+/// Fails the test with the text of an error and its causes. Unlike `expect`, it keeps the lines of a quoted log readable.
+#[track_caller]
+pub fn must<T>(result: Result<T, bellows_local::spawned_server::Error>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(error) => panic!("{}", bellows_types::error_chain(&error)),
+    }
+}
