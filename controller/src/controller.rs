@@ -198,9 +198,13 @@ impl Controller {
             if driver.leader().wait_for(Option::is_some).await.is_err() {
                 return Err(self.driver_failure().await);
             }
-            // Before agents connect: images that an earlier release stored have no pins yet. A full disk must not prevent the start.
+            // Before agents connect, because the images of a restored state have no pins yet. A full disk must not prevent the start.
             if let Err(status) = images.pin_needed().await {
                 tracing::warn!(error = status.message(), "cannot pin the stored images; retrying in a minute");
+            }
+            // A new cluster has the latest level before its first request.
+            if let Err(status) = self.services.group.raise_feature_level().await {
+                tracing::debug!(cause = status.message(), "the feature level is raised later");
             }
         }
         self.services.admin_credential.refresh().await?;

@@ -10,6 +10,8 @@ use crate::storage::StorageError;
 /// Why a controller did not start. Its files are as complete as before.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    #[error("{0}. Nothing was changed")]
+    OldCluster(bellows_types::feature_level::PeerTooOld),
     #[error("cannot read {path}; it must belong to the user that runs the controller")]
     Unreadable {
         path: PathBuf,

@@ -3,10 +3,9 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use bellows_core::model::SealedSecret;
-use bellows_image::files::{remove_if_exists, replace_file};
+use bellows_image::files::replace_file;
 use bellows_types::Timestamp;
 use rcgen::KeyPair;
 use serde::{Deserialize, Serialize};
@@ -14,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::auth::Authority;
 use crate::cluster_key::ClusterKey;
 use crate::error::{StartError, not_writable};
-use crate::state_dir::{self, AUTHORITY, CLUSTER_KEY, MEMBER, MEMBER_KEY};
+use crate::migrate;
+use crate::state_dir::{CLUSTER_KEY, MEMBER, MEMBER_KEY};
 
 /// Id of the member that founded the cluster.
 pub(crate) const FOUNDER: u64 = 1;
@@ -44,24 +44,29 @@ struct MemberFile {
 
 impl MemberIdentity {
     pub(crate) fn exists(dir: &Path) -> bool {
-        dir.join(MEMBER).exists() || dir.join(AUTHORITY).exists()
+        dir.join(MEMBER).exists() || migrate::has_plain_authority(dir)
     }
 
     /// Reads the identity. In a new directory, it founds a cluster.
     pub(crate) fn open(dir: &Path, cluster: &str, now: Timestamp) -> Result<Self, StartError> {
         let (key, cluster_key, path) = (member_key(dir)?, ClusterKey::open(&dir.join(CLUSTER_KEY))?, dir.join(MEMBER));
-        let (id, group, authority) = match fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
-            Ok(MemberFile { id, group, sealed_authority }) => {
-                let sealed = SealedSecret(hex::decode(sealed_authority).unwrap_or_default());
-                let pem = cluster_key.unseal(AUTHORITY_PURPOSE, &sealed);
-                let pem = pem.ok_or_else(|| StartError::WrongClusterKey { path: dir.join(CLUSTER_KEY) })?;
-                (id, group, Authority::load(&path, &String::from_utf8_lossy(&pem))?)
-            }
+        let MemberFile { id, group, sealed_authority } = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                (FOUNDER, 0, Authority::open(&dir.join(AUTHORITY), cluster, now)?)
+                let authority = match migrate::plain_authority(dir)? {
+                    Some(stored) => stored,
+                    None => Authority::create(&path, cluster, now)?,
+                };
+                let founder = Self { dir: dir.to_owned(), id: FOUNDER, group: 0, key, cluster_key, authority };
+                return founder.save().map(|()| founder);
             }
-            Err(source) => return Err(StartError::Unreadable { path, source }),
+            read => read
+                .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+                .map_err(|source| StartError::Unreadable { path: path.clone(), source })?,
         };
+        let sealed = SealedSecret(hex::decode(sealed_authority).unwrap_or_default());
+        let pem = cluster_key.unseal(AUTHORITY_PURPOSE, &sealed);
+        let pem = pem.ok_or_else(|| StartError::WrongClusterKey { path: dir.join(CLUSTER_KEY) })?;
+        let authority = Authority::load(&path, &String::from_utf8_lossy(&pem))?;
         Ok(Self { dir: dir.to_owned(), id, group, key, cluster_key, authority })
     }
 
@@ -75,21 +80,17 @@ impl MemberIdentity {
 
     /// Stores the identity with the newest cluster key.
     pub(crate) fn save(&self) -> Result<(), StartError> {
-        // Requests call this at the same time, and would write to the same temporary files.
-        static SAVING: Mutex<()> = Mutex::new(());
-        let _one_at_a_time = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
         save(&self.dir, self.id, self.group, &self.sealed_authority())
     }
 }
 
-/// Writes `member.json`. From now on the first release, which would act as the only member, refuses the directory.
+/// Writes `member.json`.
 pub(crate) fn save(dir: &Path, id: u64, group: u64, authority: &SealedSecret) -> Result<(), StartError> {
-    state_dir::write_layout(dir, state_dir::LAYOUT)?;
     let file = MemberFile { id, group, sealed_authority: hex::encode(&authority.0) };
     let (path, bytes) =
         (dir.join(MEMBER), serde_json::to_vec_pretty(&file).expect("strings and numbers can be serialized"));
     replace_file(&path, &bytes, 0o600).map_err(not_writable(&path))?;
-    remove_if_exists(&dir.join(AUTHORITY)).map_err(not_writable(dir))
+    migrate::remove_plain_authority(dir)
 }
 
 /// Reads or creates the key that identifies this member.
@@ -101,23 +102,5 @@ pub(crate) fn member_key(dir: &Path) -> Result<KeyPair, StartError> {
             KeyPair::generate().map_err(io::Error::other).and_then(store).map_err(not_writable(&path))
         }
         read => read.map_err(|source| StartError::Unreadable { path, source }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn requests_can_save_it_at_the_same_time() {
-        let dir = tempfile::tempdir().expect("a temporary folder");
-        let open = || MemberIdentity::open(dir.path(), "test", Timestamp(0)).expect("an identity");
-        let identity = open();
-        std::thread::scope(|scope| {
-            for _ in 0..4 {
-                scope.spawn(|| (0..10).for_each(|_| identity.save().expect("saved")));
-            }
-        });
-        assert_eq!(open().authority.fingerprint(), identity.authority.fingerprint());
     }
 }

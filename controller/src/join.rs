@@ -8,7 +8,7 @@ use bellows_proto::node::JoinMemberRequest;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_types::error_chain;
 use rcgen::CertificateParams;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::auth::Authority;
 use crate::cluster_key::ClusterKey;
@@ -67,11 +67,12 @@ pub(crate) fn check_same_cluster(config: &ControllerConfig, authority: &Authorit
 }
 
 fn explain(status: &Status) -> String {
-    match status.code() {
-        _ if is_certificate_error(status) => "it belongs to another cluster than the token; check both".to_owned(),
-        _ if is_unanswered(status) => format!("{}; check the address and firewalls", status.message()),
-        Code::Unimplemented => "its version of Bellows supports only one controller; upgrade it first".to_owned(),
-        _ => status.message().to_owned(),
+    if is_certificate_error(status) {
+        "it belongs to another cluster than the token; check both".to_owned()
+    } else if is_unanswered(status) {
+        format!("{}; check the address and firewalls", status.message())
+    } else {
+        status.message().to_owned()
     }
 }
 

@@ -39,6 +39,7 @@ mod images;
 mod join;
 mod listener;
 mod log_index;
+mod migrate;
 mod monitoring;
 mod origin;
 mod peers;
@@ -62,4 +63,5 @@ pub use config::{
 pub use controller::Controller;
 pub use convert::settings_from_wire;
 pub use error::{ControllerError, CreateTokenError, StartError};
+pub use group::preflight::check_running_cluster;
 pub use monitoring::MONITORING_PATHS;

@@ -58,6 +58,10 @@ impl ControllerParts {
         threads: &ControllerThreads,
         stopped: watch::Receiver<bool>,
     ) -> Result<Self, StartError> {
+        // A copy starts a cluster of its own. `check_state` reports an error of this call.
+        if matches!(Origin::new(&config.state).is_copy(), Ok(false)) {
+            crate::check_running_cluster(&config.state).await.map_err(StartError::OldCluster)?;
+        }
         let (clock, state_dir) = (Clock::start(), StateDir::open(&config.state)?);
         let restored = check_state(config)?;
         let (store, pins) = open_store(config)?;
@@ -128,7 +132,6 @@ fn core_config(config: &ControllerConfig, ports: &ControllerPorts, member: u64, 
         restored,
         limits: Limits::default(),
         pools: config.pools.clone(),
-        feature_level: config.feature_level,
         permitted: config.permitted.clone(),
         own_ports: vec![ports.address.port(), ports.dashboard_address.port()],
     }

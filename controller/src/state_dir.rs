@@ -1,9 +1,8 @@
 //! The state directory. Only one controller at a time can use it.
 //!
 //! ```text
-//! version          version of this layout: 1, or 2 with member.json
+//! version          version of this layout
 //! lock             locked exclusively while a controller runs
-//! authority.pem    the cluster's key and certificate, in layout 1
 //! member.json      this member's id, and the sealed authority
 //! member.key       identifies this member
 //! history          events, samples and the audit log
@@ -24,8 +23,7 @@ use std::path::Path;
 use crate::error::{StartError, not_writable};
 use bellows_image::files::{create_private_dir, replace_file};
 
-pub(crate) const LAYOUT: u32 = 2;
-pub(crate) const AUTHORITY: &str = "authority.pem";
+const LAYOUT: u32 = 2;
 pub(crate) const MEMBER: &str = "member.json";
 pub(crate) const MEMBER_KEY: &str = "member.key";
 pub(crate) const CLUSTER_KEY: &str = "cluster.key";
@@ -49,7 +47,7 @@ impl StateDir {
         create_private_dir(path).map_err(not_writable(path))?;
         check_layout(path)?;
         let lock = lock(path)?;
-        write_layout(path, if path.join(MEMBER).exists() { LAYOUT } else { 1 })?;
+        write_layout(path)?;
         Ok(Self { _lock: lock })
     }
 }
@@ -111,9 +109,9 @@ fn read_pid(lock: &File) -> Option<u32> {
 }
 
 /// Writes the version at every start, which also verifies that the directory is writable.
-pub(crate) fn write_layout(path: &Path, layout: u32) -> Result<(), StartError> {
+fn write_layout(path: &Path) -> Result<(), StartError> {
     let version = path.join("version");
-    replace_file(&version, format!("{layout}\n").as_bytes(), 0o600).map_err(not_writable(&version))
+    replace_file(&version, format!("{LAYOUT}\n").as_bytes(), 0o600).map_err(not_writable(&version))
 }
 
 #[cfg(test)]

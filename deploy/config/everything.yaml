@@ -69,7 +69,6 @@ routes:                   # requests that are sent to the app; every node accept
 
 concurrency:              # concurrent requests of each replica
   limit: 10               # maximum, further requests wait; default: no limit
-  target: 7               # without effect, accepted for older files
 hold:                     # requests that each node queues while no replica can take them; further ones get status 503
   requests: 1000          # default 1000
   bytes: 16Mi             # size of their bodies together; default 16Mi

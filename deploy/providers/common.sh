@@ -21,7 +21,7 @@ read_call() {
         fail "usage: ${0##*/} OPTIONS create KEY | delete KEY | list. A controller runs this for a pool; see \`bellows pool --help\`"
     fi
     [[ -v BELLOWS_CLUSTER && -v BELLOWS_POOL && -v BELLOWS_STATE_FOLDER ]] ||
-        fail "the variables of a pool are missing; only a controller of version 0.4 or newer can run this provider"
+        fail "the variables of a pool are missing; a controller sets them when it runs this provider"
     pool=$BELLOWS_POOL cluster=$BELLOWS_CLUSTER
     # A cluster's name can be any text, and cannot be changed.
     is_label_value "$cluster" || cluster=$(printf %s "$cluster" | sha256sum | cut -c 1-16)

@@ -1,4 +1,4 @@
-//! Agents, clients and stored logs of earlier releases use these messages: fields, enum values and calls may be added, never changed or removed.
+//! The previous release's agents, clients and logs use these messages: fields, enum values and calls may be added, never changed or removed.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -52,8 +52,9 @@ fn released_messages_are_still_understood() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let today = definitions(here);
     let entries = std::fs::read_dir(here.join("../deploy/bellows/tests/released")).expect("the data is there");
-    let releases: Vec<_> = entries.map(|entry| entry.expect("readable").path()).filter(|path| path.is_dir()).collect();
-    assert!(releases.len() >= 2, "{releases:?}");
+    let releases = entries.map(|entry| entry.expect("readable").path());
+    let releases: Vec<_> = releases.filter(|path| path.join("offered").is_dir()).collect();
+    assert_eq!(releases.len(), 1, "{releases:?}");
     for release in releases {
         let released = definitions(&release.join("offered/proto"));
         assert!(released.len() > 400, "{} defines {} things", release.display(), released.len());

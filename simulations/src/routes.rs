@@ -24,12 +24,12 @@ pub(crate) fn backend_update(update: RouteUpdate, own: Option<NodeId>) -> Backen
             limit: terms.limit,
             hold: terms.hold,
             slow_start: terms.slow_start,
-            target: terms.target,
+            target: update.target,
             canary_share: update.canary_share,
         },
         replicas: update.replicas.into_iter().map(routed).collect(),
         removed: update.gone,
         wait_reason: update.waiting,
-        starting: StartingReplicas { count: update.starting, target: terms.target.unwrap_or(1) },
+        starting: StartingReplicas { count: update.starting, target: update.target.unwrap_or(1) },
     }
 }

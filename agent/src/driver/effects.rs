@@ -11,7 +11,7 @@ use bellows_agent_core::{
 use bellows_proto::node::{FromAgent, Hello, Spec, Subscribe, from_agent};
 use bellows_proto::types::AppSpec;
 use bellows_types::report::ReportPacker;
-use bellows_types::{capability, error_chain};
+use bellows_types::{error_chain, feature_level};
 
 use super::Driver;
 use crate::event::DriverEvent;
@@ -239,10 +239,8 @@ impl Driver {
             ports: self.data_plane.ports(self.info.metrics_address),
             disk_full: crate::node::limits::full_disk(self.state_dir.path()).is_some(),
             supports_mounts: true,
-            capabilities: capability::all()
-                .into_iter()
-                .filter(|name| name != capability::METRICS || self.data_plane.has_ingress())
-                .collect(),
+            capabilities: feature_level::feature_names(self.data_plane.has_ingress()),
+            feature_level: feature_level::LATEST,
             volumes: Some(self.volumes.take_report()),
             specs,
             allowances: allowances.iter().map(Into::into).collect(),

@@ -11,8 +11,8 @@ use bellows_client::{cause, is_certificate_error, leader_address, with_scheme};
 use bellows_proto::PROTOCOL;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{self as wire, Alive, FromAgent, Open, Probe, ToAgent, from_agent, to_agent};
-use bellows_types::error_chain;
 use bellows_types::wire::{convert_all, convert_required};
+use bellows_types::{error_chain, feature_level};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -223,6 +223,10 @@ impl SessionClient {
             }
             Err(status) => return Ok(Err(status)),
         };
+        let level = feature_level::of_leader(greeting.feature_level, greeting.revocations_version.is_some());
+        if let Err(error) = feature_level::check("the leader", level) {
+            return Ok(Ok(SessionEnd::Lost(error.to_string())));
+        }
         // Before the hello, after which a restored leader may accept users again.
         if let Some(version) = greeting.revocations_version {
             let body = Some(from_agent::Body::Revocations(self.revocations.lock().await.report(version)));

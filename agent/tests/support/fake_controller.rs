@@ -124,6 +124,7 @@ pub fn greeting(fence: Fence, session: u64) -> to_agent::Body {
         revocations_version: None,
         wants_statistics: true,
         capabilities: Vec::new(),
+        feature_level: bellows_types::feature_level::LATEST,
     })
 }
 

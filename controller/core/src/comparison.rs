@@ -98,7 +98,7 @@ impl ClusterView<'_> {
         }
         // Requests that ended before the comparison must not delay the release for long.
         let silence = if check.of_previous.requests > 0 { RECENT_PERIOD } else { COMPARE_FOR };
-        // An ingress of an earlier version reports no results, so no success would ever be known.
+        // Without any result so far, no success is to be expected.
         let Some(expected_until) = status.outcomes.expected_until(silence) else { return false };
         check.totals.failed > 0 || check.busy_since.is_some() || self.now < expected_until
     }

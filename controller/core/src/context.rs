@@ -15,7 +15,6 @@ use crate::state::replica::{Replica, ReplicaSlot};
 use crate::task::{Task, TaskId};
 use bellows_types::Resources;
 use bellows_types::app::{Autoscaling, Scale};
-use bellows_types::feature_level;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
@@ -267,13 +266,19 @@ impl<'a> ClusterView<'a> {
         self.state.apps.get(&app).map_or(0, |status| status.staying_on(node))
     }
 
-    /// Returns what may be stored. A single controller needs no agreement, so its own level counts at once.
-    pub fn feature_level(&self) -> u32 {
-        if self.model.group.members.len() > 1 {
-            self.model.group.feature_level
-        } else {
-            self.state.offered_feature_level
-        }
+    /// Returns whether the node was down, or joined, after the cluster left its agent's feature level. It counts as cordoned.
+    pub fn has_outdated_agent(&self, node: NodeId) -> bool {
+        self.state.node(node).is_some_and(|status| status.ever_heard && self.is_outdated(&status.facts))
+    }
+
+    pub fn is_outdated(&self, agent: &crate::input::NodeFacts) -> bool {
+        agent.feature_level < self.model.group.feature_level
+    }
+
+    /// Returns whether a node takes new replicas, as far as operators and upgrades decide that.
+    pub fn is_schedulable(&self, node: NodeId) -> bool {
+        let is_active = |declared: &crate::model::Node| declared.state == crate::model::command::NodeState::Active;
+        self.model.nodes.get(&node).is_some_and(is_active) && !self.has_outdated_agent(node)
     }
 
     /// Returns the architectures of the nodes that this leader has heard, and of the pools.
@@ -285,8 +290,6 @@ impl<'a> ClusterView<'a> {
 
     /// Returns whether nothing may get an id, because the skip after a restore is not committed yet.
     pub fn waits_for_id_skip(&self) -> bool {
-        self.model.has_ids_to_skip()
-            && self.feature_level() >= feature_level::OPERATIONS
-            && self.rules.distrust_restored_ids
+        self.model.has_ids_to_skip() && self.rules.distrust_restored_ids
     }
 }

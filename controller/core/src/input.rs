@@ -1,7 +1,6 @@
 //! Everything that can happen to the leader. `Core::step` takes nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 pub use bellows_types::order::{RejectedOrder, RejectionCause};
 pub use bellows_types::ports::NodePorts;
@@ -134,16 +133,16 @@ pub struct AgentIdentity {
     pub boot: String,
     /// Random, changes at every start of the agent.
     pub instance: String,
-    /// With which the node joined. Empty from agents of earlier releases.
+    /// With which the node joined.
     #[serde(default)]
     pub name: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFacts {
-    /// The apps for which its agent has shown a valid proof from an earlier leader. `None`: it is too old to keep proofs.
+    /// The apps for which its agent has shown a valid proof from an earlier leader.
     #[serde(default)]
-    pub proven_apps: Option<Vec<AppId>>,
+    pub proven_apps: Vec<AppId>,
     /// What an earlier session has booked on it. `plan::bookings` takes them out.
     #[serde(default)]
     pub bookings: Vec<bellows_types::capacity::AppBooking>,
@@ -163,27 +162,23 @@ pub struct NodeFacts {
     /// Unused allowances of an earlier leader.
     #[serde(default)]
     pub allowances: Vec<Allowance>,
-    /// See `bellows_types::capability`.
-    #[serde(default, with = "shared")]
-    pub capabilities: Arc<BTreeSet<String>>,
-    /// `None` from an agent without generations. The leader moves it, and the specs, into its own tables.
+    /// See `bellows_types::feature_level`.
     #[serde(default)]
-    pub volumes: Option<VolumeReport>,
+    pub feature_level: u32,
+    /// Only such an agent reads metrics.
+    #[serde(default)]
+    pub has_ingress: bool,
+    /// The leader moves this, and the specs, into its own tables.
+    #[serde(default)]
+    pub volumes: VolumeReport,
     /// Of the replicas that another incarnation has started.
     #[serde(default)]
     pub specs: Vec<(SpecDigest, AppSpec)>,
-    /// Empty from earlier agents.
     #[serde(default)]
     pub ports: NodePorts,
     /// No replica can start. Heartbeats update it.
     #[serde(default)]
     pub is_disk_full: bool,
-}
-
-impl NodeFacts {
-    pub fn has(&self, capability: &str) -> bool {
-        self.capabilities.contains(capability)
-    }
 }
 
 /// Complete after a hello, later only what changed.
@@ -231,19 +226,4 @@ pub struct ImageReport {
     pub ready: BTreeSet<String>,
     /// Progress or last error of each pull.
     pub pulls: BTreeMap<String, String>,
-}
-
-/// Serialises an `Arc` as its value.
-mod shared {
-    use std::sync::Arc;
-
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub fn serialize<T: Serialize, S: Serializer>(value: &Arc<T>, serializer: S) -> Result<S::Ok, S::Error> {
-        T::serialize(value, serializer)
-    }
-
-    pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<T>, D::Error> {
-        T::deserialize(deserializer).map(Arc::new)
-    }
 }

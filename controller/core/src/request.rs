@@ -125,6 +125,11 @@ pub enum Request {
     /// Ends the observe mode after a restored backup.
     Resume,
     ChooseRange(ClusterRange),
+    /// The leader repeats this until the cluster has its own level.
+    RaiseFeatureLevel {
+        /// The lowest level of all controllers.
+        offered: u32,
+    },
     SetRegistry {
         host: String,
         settings: RegistrySettings,

@@ -7,7 +7,6 @@
 //!    v the model only           v the model, the cluster state, orders
 //! ```
 
-use bellows_types::feature_level;
 use serde::{Deserialize, Serialize};
 
 use crate::admission::{AdmissionContext, AdmittedAction, AdmittedRequest, admit};
@@ -49,8 +48,6 @@ pub struct Config {
     pub leadership_id: u64,
     /// The declared state comes from a copy, so other leaders may have continued it: a new incarnation starts before anything else.
     pub restored: bool,
-    /// The highest feature level that this controller uses.
-    pub feature_level: u32,
     /// What apps may use while the cluster has stored no settings.
     pub permitted: PermittedOptions,
     /// In the order in which they are tried.
@@ -72,7 +69,6 @@ impl Default for Config {
             seed: 0,
             leadership_id: 0,
             restored: false,
-            feature_level: feature_level::LATEST,
             permitted: PermittedOptions::default(),
             pools: Vec::new(),
             own_ports: Vec::new(),
@@ -186,7 +182,7 @@ impl Core {
         }
         self.applied = index;
         let previous = self.model.incarnation;
-        let removed = removed_volumes(&self.model, &command.change);
+        let removed = removed_volume(&self.model, &command.change);
         let applied = apply(&mut self.model, index, command);
         effects.extend(applied.events.into_iter().map(Effect::Event));
         match previous != 0 && previous != self.model.incarnation {
@@ -213,18 +209,13 @@ impl Core {
         let mut state = ClusterState::new(fence, self.now, self.config.limits.measured_after);
         state.reports_due = self.now + self.config.limits.time_to_report(self.model.nodes.len());
         state.leadership_id = self.config.leadership_id;
-        state.offered_feature_level = self.config.feature_level;
         state.pools = PoolsStatus::new(&self.config.pools);
         self.state = Some(state);
         let cluster = self.config.cluster.clone();
         let Config { restored, member, .. } = self.config;
         self.as_leader(effects, |ctx| {
             match ctx.model.incarnation {
-                0 => ctx.propose(Change::FoundCluster {
-                    cluster,
-                    incarnation: 1,
-                    rebalances: ctx.state.offered_feature_level >= feature_level::ELASTICITY,
-                }),
+                0 => ctx.propose(Change::FoundCluster { cluster, incarnation: 1, rebalances: true }),
                 copied if restored => {
                     let incarnation = copied + incarnation_step(ctx.state.leadership_id);
                     ctx.propose(Change::FoundCluster {
@@ -317,16 +308,10 @@ fn carry_out(ctx: &mut LeaderContext<'_>, token: Token, by: &str, key: String, a
     ctx.effects.push(Effect::Reply { token, outcome });
 }
 
-/// Returns the volumes that a command is about to remove. Afterwards the model no longer says where their files are.
-fn removed_volumes(model: &Model, change: &Change) -> Vec<(String, VolumeRecord)> {
-    let keys: Vec<&String> = match change {
-        Change::RemoveVolume { key } => vec![key],
-        Change::SetVolumes { volumes, .. } => {
-            volumes.iter().filter(|(_, next)| next.is_none()).map(|(key, _)| key).collect()
-        }
-        _ => Vec::new(),
-    };
-    keys.into_iter().filter_map(|key| Some((key.clone(), *model.volumes.get(key)?))).collect()
+/// Returns the volume that a command is about to remove. Afterwards the model no longer says where its file is.
+fn removed_volume(model: &Model, change: &Change) -> Option<(String, VolumeRecord)> {
+    let Change::RemoveVolume { key } = change else { return None };
+    Some((key.clone(), *model.volumes.get(key)?))
 }
 
 /// Takes in what only a leader receives.

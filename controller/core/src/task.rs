@@ -99,8 +99,6 @@ pub enum StagedData {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskResult {
     Done,
-    /// The file has this size now.
-    Sized(Bytes),
     /// Each secret before and after.
     Resealed(Vec<(SealedSecret, SealedSecret)>),
     /// By version of the secret.

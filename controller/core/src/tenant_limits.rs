@@ -2,22 +2,21 @@
 
 use std::sync::Arc;
 
-use bellows_types::capability::TENANT_LIMITS;
 use bellows_types::tenant_limits::{TenantLimits, TenantLimitsTable};
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 
 impl ClusterView<'_> {
-    /// Returns what agents enforce of a tenant's quota: nothing of one that an earlier release has stored.
+    /// Returns what agents enforce of a tenant's quota.
     pub fn tenant_limits(&self, tenant: &str) -> TenantLimits {
         let Some(quota) = self.model.access.quotas.get(tenant) else { return TenantLimits::default() };
         let used = self.state.quotas.of(tenant).all.memory();
-        let memory = quota.usable_memory();
+        let memory = quota.memory;
         TenantLimits {
             memory,
             is_above_memory: memory.is_some_and(|memory| used > memory.0.into()),
-            highest_priority: quota.highest_priority(),
+            highest_priority: Some(quota.highest_priority()),
         }
     }
 }
@@ -38,8 +37,7 @@ pub fn send(ctx: &mut LeaderContext<'_>) {
         }
     }
     for node in std::mem::take(&mut ctx.state.tenant_limits.unsent) {
-        let status = ctx.state.node(node).filter(|status| status.facts.has(TENANT_LIMITS));
-        if let Some(session) = status.and_then(|status| status.live_session()) {
+        if let Some(session) = ctx.state.node(node).and_then(|status| status.live_session()) {
             let table = ctx.state.tenant_limits.table.clone();
             ctx.effects.push(Effect::TenantLimits { node, session: session.id, table });
         }

@@ -57,7 +57,7 @@ impl<'a> ClusterView<'a> {
         reported.chain(recorded).max_by_key(|(generation, _)| *generation)
     }
 
-    /// Earlier releases kept generation 0 in a move and deleted the old file, so their backup may name a node without the data.
+    /// A volume of generation 0 may have been moved without a new generation, so a backup may name a node without the data.
     fn was_moved_without_generation(&self, key: &str, record: &VolumeRecord) -> bool {
         let files = &self.state.volumes;
         record.generation.0 == 0
@@ -72,7 +72,7 @@ impl<'a> ClusterView<'a> {
             return false;
         };
         match self.state.volumes.active_on(key, node).map(|file| file.label.generation) {
-            // Only the recorded node can tell whether an earlier release has moved the volume after the backup.
+            // Only the recorded node can tell whether the volume was moved after the backup without a new generation.
             Some(own) if own == newest && self.model.incarnation > 1 && self.is_unheard(holder) => false,
             // The server of a removed node brings its volumes back under a new id.
             Some(own) if own == newest => {
@@ -147,7 +147,7 @@ impl<'a> ClusterView<'a> {
         // Servers that joined after the backup become known only when they connect.
         let first_seconds = self.model.restored_at..self.model.restored_at + self.limits.unknown_grace;
         let is_early = self.is_from_backup(record) && first_seconds.contains(&self.now);
-        // Below feature level `OPERATIONS` the log cannot record which nodes have reported.
+        // Until the ids are skipped, the log does not say which nodes have yet to report.
         let is_unrecorded = self.model.has_ids_to_skip() && self.may_miss_replicas();
         self.awaited_holder(key, record).or_else(|| {
             (is_early || is_unrecorded)

@@ -76,9 +76,8 @@ async fn publish_all(
 }
 
 pub(super) async fn live(State(state): State<PageState>, visitor: Visitor) -> Response {
-    // A leader of an earlier release does not know this view, and has no users.
     let (code, _) = render(&state, &visitor, view_request(&state, &visitor, "/live", "")).await;
-    if !matches!(code, StatusCode::OK | StatusCode::NOT_FOUND) {
+    if code != StatusCode::OK {
         return (code, "/live needs a leader, and a log-in or a token for all tenants\n").into_response();
     }
     if state.live.snapshots.receiver_count() >= MAX_PAGES {

@@ -96,7 +96,7 @@ pub trait ViewSource: CoreSource {
     /// Returns samples with their Unix times in milliseconds, the oldest first.
     fn samples(&self, app: AppId, resolution: SampleResolution, since_unix_ms: u64) -> Vec<(u64, AppSample)>;
 
-    /// As `samples`, with the same times. Leaders of earlier releases have recorded none.
+    /// As `samples`, with the same times. Some times may lack one.
     fn usage(&self, app: AppId, resolution: SampleResolution, since_unix_ms: u64) -> Vec<(u64, UsageSample)>;
 
     /// As `usage`.

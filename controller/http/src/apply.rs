@@ -1,7 +1,5 @@
 //! Applies app files.
 
-use std::collections::BTreeSet;
-
 use bellows_proto::operator as wire;
 use bellows_proto::types::AppSpec;
 use bellows_types::reason::count;
@@ -92,12 +90,8 @@ async fn parse(client: &ApiClient, AppFileBody(text): AppFileBody, tenant: &str)
     }
 }
 
-async fn apply(client: &ApiClient, mut request: wire::ApplyAppsRequest) -> ApiResult<Vec<ChangeView>> {
+async fn apply(client: &ApiClient, request: wire::ApplyAppsRequest) -> ApiResult<Vec<ChangeView>> {
     let specs: Vec<_> = request.apps.iter().filter_map(|app| app.spec.as_ref()).collect();
-    // The leader may be older than this member. It rejects a spec that cannot be converted, with the reason.
-    let valid = specs.iter().flat_map(|&spec| bellows_types::AppSpec::try_from(spec.clone()));
-    let required: BTreeSet<_> = valid.flat_map(|spec| spec.required_capabilities()).collect();
-    request.required_capabilities = required.into_iter().map(str::to_owned).collect();
     let response = retried(|| async { client.operator().apply_apps(request.clone()).await }).await?;
     let mut changes = Vec::new();
     for (spec, mut applied) in specs.into_iter().zip(response.apps) {

@@ -1,7 +1,7 @@
 use crate::MemberId;
 use thiserror::Error;
 
-/// Limit of a received message. Far above what controllers accept as their state, because earlier releases accepted any size.
+/// Limit of a received message. Far above what controllers accept as their state, because a stored state may be larger.
 pub const MAX_MESSAGE_BYTES: usize = 1024 * 1024 * 1024;
 
 /// Limit of a proposed command: 10,000 apps of 1.6 KiB that are applied together.

@@ -2,7 +2,6 @@
 //!
 //! TLS checks no revocations: a removed node or account is rejected because its id is no longer in the model.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,8 +21,6 @@ use ring::hmac;
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, pem::PemObject};
 use sha2::{Digest as _, Sha256};
 
-use bellows_image::files::replace_file;
-
 use super::role::{Caller, ClientCertificate};
 
 /// 2026-01-01. A clock before it is wrong, and must not issue certificates that have expired.
@@ -32,8 +29,8 @@ const EARLIEST_NOW: Duration = Duration::from_secs(1_767_225_600);
 /// 20 years of 365.25 days.
 const AUTHORITY_LIFE: Duration = Duration::from_secs(20 * 31_557_600);
 
-/// 5 years, for certificates that are not renewed: those of the first admin, and of agents of earlier releases.
-pub(crate) const CREDENTIAL_LIFE: Duration = Duration::from_secs(5 * 31_557_600);
+/// 5 years, for the certificate of the first admin.
+const CREDENTIAL_LIFE: Duration = Duration::from_secs(5 * 31_557_600);
 
 const CERTIFICATE_HEADING: &str = "-----BEGIN CERTIFICATE-----";
 
@@ -42,13 +39,6 @@ const MAX_REQUEST_BYTES: usize = 16 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    #[error("cannot {operation} {path}")]
-    File {
-        operation: &'static str,
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
     #[error("{path} is damaged; restore it from a backup")]
     Damaged {
         path: PathBuf,
@@ -103,15 +93,6 @@ impl Authority {
         self.identity("dashboard", names, &[ExtendedKeyUsagePurpose::ServerAuth], now, life)
     }
 
-    /// Reads or creates the authority. Key and certificate are in one file, so that one never exists without the other.
-    pub(crate) fn open(path: &Path, cluster: &str, now: Timestamp) -> Result<Self, AuthorityError> {
-        match fs::read_to_string(path) {
-            Ok(text) => Self::load(path, &text),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::create(path, cluster, now),
-            Err(source) => Err(AuthorityError::File { operation: "read", path: path.to_owned(), source }),
-        }
-    }
-
     pub(crate) fn load(path: &Path, text: &str) -> Result<Self, AuthorityError> {
         let damaged = |source| AuthorityError::Damaged { path: path.to_owned(), source };
         let pair = KeyPair::from_pem(text).map_err(|error| damaged(error.into()))?;
@@ -132,16 +113,11 @@ impl Authority {
         })
     }
 
-    fn create(path: &Path, cluster: &str, now: Timestamp) -> Result<Self, AuthorityError> {
+    /// `path` names in errors the file that will hold it.
+    pub(crate) fn create(path: &Path, cluster: &str, now: Timestamp) -> Result<Self, AuthorityError> {
         let (pair, certificate) = create_authority(cluster, now).map_err(create_error("the cluster's authority"))?;
-        let text = format!("{}{}", pair.serialize_pem(), certificate.pem());
-        replace_file(path, text.as_bytes(), 0o600).map_err(|source| AuthorityError::File {
-            operation: "write",
-            path: path.to_owned(),
-            source,
-        })?;
         tracing::info!(path = %path.display(), "created the cluster's authority");
-        Self::load(path, &text)
+        Self::load(path, &format!("{}{}", pair.serialize_pem(), certificate.pem()))
     }
 
     /// Returns key and certificate.
@@ -177,7 +153,6 @@ impl Authority {
     /// The certificate lasts as long as the authority. The model decides when the account expires, so a renewal needs
     /// no new certificate, and an expired account gets a message instead of a failed handshake.
     pub(crate) fn account(&self, id: &str, now: Timestamp) -> Result<Identity, AuthorityError> {
-        // Controllers of earlier releases accept only this form, and give it all rights.
         let (kind, life) = if id == FIRST_ADMIN { ("operator", CREDENTIAL_LIFE) } else { ("account", AUTHORITY_LIFE) };
         self.identity(&format!("{kind}:{id}"), Vec::new(), &[ExtendedKeyUsagePurpose::ClientAuth], now, life)
     }
@@ -318,29 +293,22 @@ fn create_error(subject: &str) -> impl FnOnce(rcgen::Error) -> AuthorityError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt;
-
     const NOW: Timestamp = Timestamp(1_700_000_000_000);
 
     #[test]
-    fn the_authority_is_private_and_survives_a_restart() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let path = dir.path().join("authority.pem");
-        let created = Authority::open(&path, "test", NOW).expect("created");
-        let loaded = Authority::open(&path, "test", NOW).expect("loaded");
+    fn the_authority_is_read_back_from_its_text() {
+        let path = Path::new("member.json");
+        let created = Authority::create(path, "test", NOW).expect("created");
+        let loaded = Authority::load(path, created.private_pem()).expect("loaded");
         assert_eq!(created.fingerprint(), loaded.fingerprint());
         assert_eq!(created.certificate_pem(), loaded.certificate_pem());
         assert!(!created.certificate_pem().contains("PRIVATE"));
-        let mode = fs::metadata(&path).expect("written").permissions().mode();
-        assert_eq!(mode & 0o777, 0o600);
-        fs::write(&path, "neither key nor certificate").expect("writable");
-        assert!(matches!(Authority::open(&path, "test", NOW), Err(AuthorityError::Damaged { .. })));
+        assert!(matches!(Authority::load(path, "neither key nor certificate"), Err(AuthorityError::Damaged { .. })));
     }
 
     #[test]
     fn invalid_requests_are_rejected() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let authority = Authority::open(&dir.path().join("authority.pem"), "test", NOW).expect("created");
+        let authority = Authority::create(Path::new("member.json"), "test", NOW).expect("created");
         assert!(matches!(authority.check_request(b"nonsense"), Err(AuthorityError::Request(_))));
         assert!(matches!(authority.check_request(&[0; 20_000]), Err(AuthorityError::RequestTooLong { bytes: 20_000 })));
     }

@@ -10,7 +10,7 @@ mod token;
 
 pub(crate) use anonymous::{AnonymousConnections, AnonymousSlot, NoSlot};
 pub use authority::AuthorityError;
-pub(crate) use authority::{Authority, CREDENTIAL_LIFE, Identity, key_fingerprint};
+pub(crate) use authority::{Authority, Identity, key_fingerprint};
 pub(crate) use call::{ApiCall, AuditNotes};
 pub(crate) use renewing::{RenewingCertificate, certified_key};
 pub(crate) use role::{Caller, CallerConnection, ClientCertificate, connection_of, member_of, node_of};

@@ -1,16 +1,14 @@
 use bellows_core::input::NodeFacts;
 use bellows_proto::node as proto;
 use bellows_types::units::Resources;
-use bellows_types::wire::{InvalidField, check_count, check_text, convert_all, convert_each, convert_required};
-use bellows_types::{AppSpec, Architecture, ReplicaReport, SpecDigest, capability, version};
+use bellows_types::wire::{InvalidField, check_text, convert_all, convert_each, convert_required};
+use bellows_types::{AppSpec, Architecture, ReplicaReport, SpecDigest, feature_level};
 
 use super::node_ports::ports_from_wire;
 use super::{Result, check_labels};
 
 /// Limit of a boot id, a version and an address.
 const MAX_TEXT_BYTES: usize = 256;
-
-const MAX_CAPABILITIES: usize = 1_024;
 
 /// An agent's answer to the leader's greeting.
 #[derive(Debug)]
@@ -30,11 +28,9 @@ impl TryFrom<proto::Hello> for AgentHello {
         check_text("version", &hello.version, MAX_TEXT_BYTES)?;
         check_labels("labels", &hello.labels)?;
         check_text("ingress_address", &hello.ingress_address, MAX_TEXT_BYTES)?;
-        check_count("capabilities", hello.capabilities.len(), MAX_CAPABILITIES)?;
-        let capabilities = capability::of_peer(hello.capabilities, hello.supports_mounts);
         let facts = NodeFacts {
             boot: hello.boot,
-            proven_apps: None, // set by the session, which checks the proofs
+            proven_apps: Vec::new(), // set by the session, which checks the proofs
             is_disk_full: hello.disk_full,
             capacity: capacity_from_wire(hello.capacity)?,
             architecture: match hello.architecture.as_str() {
@@ -42,14 +38,11 @@ impl TryFrom<proto::Hello> for AgentHello {
                 name => name.parse().map_err(|problem| InvalidField::new("architecture", problem))?,
             },
             labels: hello.labels,
-            version: version::of_peer(&hello.version, &capabilities).to_owned(),
+            feature_level: feature_level::of_peer(hello.feature_level, &hello.version),
+            version: hello.version,
             ingress: hello.ingress_address,
-            capabilities: capabilities.into(),
-            volumes: hello
-                .volumes
-                .map(TryInto::try_into)
-                .transpose()
-                .map_err(|error: InvalidField| error.within("volumes"))?,
+            has_ingress: hello.ports.is_some(),
+            volumes: convert_required("volumes", Some(hello.volumes.unwrap_or_default()))?,
             specs: convert_each("specs", hello.specs, spec_from_wire)?,
             bookings: convert_all("kept", hello.kept)?,
             allowances: convert_all("allowances", hello.allowances)?,

@@ -28,14 +28,14 @@ use super::group::{group_from_log, group_to_log};
 use super::images::{register_image_from_log, register_image_to_log, registry_from_log, registry_to_log};
 use super::memory::{peaks_from_log, peaks_to_log};
 use super::mounts::{
-    file_from_log, file_to_log, successors_from_log, successors_to_log, volume_from_log, volume_to_log,
-    volumes_from_log, volumes_to_log,
+    file_from_log, file_to_log, successors_from_log, successors_to_log, volume_to_log, volumes_from_log, volumes_to_log,
 };
 use super::node_ports::{recorded_ports_from_log, recorded_ports_to_log};
 use super::operations::{start_from_log, start_to_log, step_from_log, step_to_log};
 use super::rejection::{refusal_from_log, refusal_to_log};
 use super::rollouts::{rollout_from_log, rollout_to_log};
 use super::runs::{run_change_from_log, run_change_to_log};
+use crate::migrate;
 
 pub(crate) fn command_to_log(command: &Command) -> wire::Command {
     wire::Command {
@@ -68,7 +68,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::RecordMemory { peaks } => Wire::RecordMemory(peaks_to_log(peaks)),
         Change::SetRollout { app, revision, phase } => Wire::SetRollout(rollout_to_log(*app, *revision, phase)),
         Change::RecordGood { app, revision } => Wire::RecordGood(wire::RecordGood { app: app.0, revision: revision.0 }),
-        Change::RollBack { app, revision } => Wire::RollBack(wire::RollBack { app: app.0, revision: revision.0 }),
+        Change::Retired(change) => migrate::retired_to_log(change),
         Change::JoinNode { name, machine, labels } => {
             Wire::JoinNode(wire::JoinNode { name: name.clone(), machine: machine.clone(), labels: labels.clone() })
         }
@@ -88,7 +88,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::SetSecret { key, value } => {
             Wire::SetSecret(wire::SetSecret { key: key.clone(), sealed: value.clone().map(|value| value.0) })
         }
-        Change::SetVolumes { volumes, description } => Wire::SetVolumes(set_volumes_to_log(volumes, description)),
+        Change::RaiseFeatureLevel(level) => Wire::RaiseFeatureLevel(*level),
         Change::Resume => Wire::Resume(wire::Resume {}),
         Change::RecordEnded { ended } => {
             Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() })
@@ -185,7 +185,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         }
         Wire::SetRollout(set) => rollout_from_log(set),
         Wire::RecordGood(good) => Change::RecordGood { app: AppId(good.app), revision: RevisionNumber(good.revision) },
-        Wire::RollBack(back) => Change::RollBack { app: AppId(back.app), revision: RevisionNumber(back.revision) },
+        Wire::RollBack(back) => migrate::roll_back(back),
         Wire::JoinNode(join) => Change::JoinNode { name: join.name, machine: join.machine, labels: join.labels },
         Wire::SetNodeState(set) => {
             Change::SetNodeState { node: NodeId(set.node), state: node_state_from_log(set.state)? }
@@ -204,9 +204,8 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         }
         Wire::Reseal(reseal) => Change::Reseal { old: SealedSecret(reseal.old), new: SealedSecret(reseal.new) },
         Wire::SetSecret(set) => Change::SetSecret { key: set.key, value: set.sealed.map(SealedSecret) },
-        Wire::SetVolumes(wire::SetVolumes { volumes, description }) => {
-            Change::SetVolumes { volumes: volumes.into_iter().map(volume_from_log).collect(), description }
-        }
+        Wire::SetVolumes(set) => migrate::set_volumes(set),
+        Wire::RaiseFeatureLevel(level) => Change::RaiseFeatureLevel(level),
         Wire::ChooseRange(range) => Change::ChooseRange(range_from_log(&range)?),
         Wire::Resume(wire::Resume {}) => Change::Resume,
         Wire::ApplyApps(apply) => apps_from_log(apply)?,
@@ -269,10 +268,6 @@ fn set_group_to_log(group: &GroupState, description: &str) -> wire::SetGroup {
     wire::SetGroup { group: Some(group_to_log(group.clone())), description: description.to_owned() }
 }
 
-fn set_volumes_to_log(volumes: &BTreeMap<String, Option<VolumeRecord>>, description: &str) -> wire::SetVolumes {
-    wire::SetVolumes { volumes: volumes.iter().map(volume_to_log).collect(), description: description.to_owned() }
-}
-
 fn adopt_to_log(revision: Option<&AdoptedRevision>, volumes: &BTreeMap<String, VolumeRecord>) -> wire::Adopt {
     wire::Adopt { revision: revision.map(adopted_to_log), volumes: volumes_to_log(volumes) }
 }
@@ -285,7 +280,6 @@ fn decision_to_log(decision: &Decision) -> wire::Decision {
     wire::Decision { at_unix_ms: decision.at.0, why: Some((&decision.why).into()) }
 }
 
-/// Logs from before decisions were kept hold counts only.
 fn decision_from_log(replicas: u32, decision: Option<wire::Decision>) -> Decision {
     let decision = decision.unwrap_or_default();
     Decision { replicas, at: Timestamp(decision.at_unix_ms), why: decision.why.into() }

@@ -15,8 +15,6 @@ mod node_ports;
 mod operations;
 mod pools;
 mod rejection;
-#[cfg(test)]
-mod released;
 pub(crate) mod revocations;
 mod rollouts;
 #[cfg(test)]
@@ -38,6 +36,7 @@ pub use group::settings_from_wire;
 pub(crate) use group::settings_to_wire;
 pub(crate) use hello::AgentHello;
 pub(crate) use log::{change_alone_to_log, command_from_log, command_to_log};
+pub(crate) use mounts::{volume_from_log, volume_to_log};
 pub(crate) use routes::{
     entrance_to_wire, notice_to_wire, routes_to_wire, subscription_from_wire, traffic_report_from_wire,
 };

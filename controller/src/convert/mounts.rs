@@ -33,27 +33,26 @@ pub(super) fn secrets_from_log(stored: Vec<StoredSecret>) -> Secrets {
     secrets
 }
 
-pub(super) fn volume_to_log((key, volume): (&String, &Option<VolumeRecord>)) -> StoredVolume {
-    let VolumeRecord { id, generation, node, size, adopted_from, paused_by } = volume.unwrap_or_default();
+pub(crate) fn volume_to_log((key, volume): (&String, &Option<VolumeRecord>)) -> StoredVolume {
+    let VolumeRecord { id, generation, node, size, adopted_from } = volume.unwrap_or_default();
     StoredVolume {
         key: key.clone(),
         node: node.0,
         size_bytes: size.0,
-        paused_by: paused_by.map(Into::into),
+        paused_by: None,
         id: id.0,
         generation: generation.0,
         adopted_from: adopted_from.map(|generation| generation.0),
     }
 }
 
-pub(super) fn volume_from_log(stored: StoredVolume) -> (String, Option<VolumeRecord>) {
+pub(crate) fn volume_from_log(stored: StoredVolume) -> (String, Option<VolumeRecord>) {
     let record = VolumeRecord {
         id: VolumeId(stored.id),
         generation: VolumeGeneration(stored.generation),
         node: NodeId(stored.node),
         size: Bytes(stored.size_bytes),
         adopted_from: stored.adopted_from.map(VolumeGeneration),
-        paused_by: stored.paused_by.map(Into::into),
     };
     (stored.key, (stored.node > 0).then_some(record))
 }

@@ -31,7 +31,7 @@ pub(super) fn refusal_to_log(refusal: &Refusal) -> wire::Refusal {
         Refusal::KeyReused { key } => Wire::KeyReused(key.clone()),
         Refusal::BadSpec(text) => Wire::BadSpec(text.clone()),
         Refusal::Conflict(text) => Wire::Conflict(text.clone()),
-        // Earlier releases store it in this form, and could not read another variant.
+        // The log has no variant of its own for it.
         Refusal::OverQuota(_) => Wire::Conflict(refusal.to_string()),
         Refusal::NotFound(text) => Wire::NotFound(text.clone()),
         Refusal::Forbidden(text) => Wire::Forbidden(text.clone()),
@@ -67,9 +67,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_for_a_quota_is_stored_as_earlier_releases_store_it() {
-        let released = wire::refusal::Refusal::Conflict("quota exceeded: too much".to_owned());
-        let (stored, refusal) = (wire::Refusal { refusal: Some(released) }, Refusal::OverQuota("too much".to_owned()));
+    fn a_refusal_for_a_quota_is_stored_as_a_conflict() {
+        let conflict = wire::refusal::Refusal::Conflict("quota exceeded: too much".to_owned());
+        let (stored, refusal) = (wire::Refusal { refusal: Some(conflict) }, Refusal::OverQuota("too much".to_owned()));
         assert_eq!(refusal_to_log(&refusal), stored);
         assert_eq!(refusal_from_log(stored).expect("valid"), refusal);
     }

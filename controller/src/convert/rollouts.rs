@@ -13,7 +13,7 @@ pub(super) fn rollout_from_log(set: wire::SetRollout) -> Change {
     Change::SetRollout { app: AppId(set.app), revision: RevisionNumber(set.revision), phase: phase_from_log(set.phase) }
 }
 
-/// Returns `None` for the default, so that earlier releases can read the snapshot.
+/// Returns `None` for the default.
 pub(super) fn phase_to_log(phase: &RolloutPhase) -> Option<wire::RolloutPhase> {
     let phase = match phase {
         RolloutPhase::Testing => return None,

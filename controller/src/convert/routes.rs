@@ -72,7 +72,7 @@ fn update_to_wire(update: &RouteUpdate) -> proto::AppRoutes {
         app: update.app.0,
         version: update.version,
         whole: update.whole,
-        concurrency: Some(types::Concurrency { limit: terms.limit, target: terms.target }),
+        concurrency: Some(types::Concurrency { limit: terms.limit, target: update.target }),
         hold: Some(terms.hold.into()),
         slow_start_ms: terms.slow_start.0,
         replicas: update.replicas.iter().map(replica_to_wire).collect(),

@@ -4,16 +4,14 @@ use std::collections::BTreeMap;
 
 use super::pools::{pool_servers_to_log, pools_from_log};
 use super::scaling::{override_from_log, override_to_log, pushed_from_log, pushed_to_log};
-use bellows_core::model::command::Change;
 use bellows_core::model::shutdown::NodeShutdown;
 use bellows_core::model::volumes::VolumeFile;
-use bellows_core::model::{
-    App, CountRecord, IdempotentReply, ImageRecord, MAX_ADDRESS, Model, Node, RemovedNode, Revision,
-};
+use bellows_core::model::{App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RemovedNode, Revision};
 use bellows_proto::log as wire;
 use bellows_types::wire::{InvalidField, convert_each, required};
 use bellows_types::{
     AppId, Bytes, Generation, NodeId, OperationId, RevisionNumber, SpecDigest, Timestamp, VolumeGeneration,
+    feature_level,
 };
 
 use super::Result;
@@ -35,67 +33,12 @@ use super::operations::{operation_from_log, operation_to_log};
 use super::rollouts::{phase_from_log, phase_to_log};
 use super::runs::{run_from_log, run_to_log, runs_from_log, runs_to_log};
 
-/// The newest version of the stored form. Later ones are rejected.
-const FORMAT: u32 = 10;
-
-/// Earlier releases would drop the data of feature levels 3 to 11 silently, so a snapshot with any of it has a format
-/// that they reject.
-/// The defaults of level 4 and measured memory do not count: an earlier release applies its own.
-fn format(model: &Model) -> u32 {
-    let specs = || model.apps.values().flat_map(App::history).map(|revision| &revision.spec);
-    if model.apps.values().any(|app| app.rollout != Default::default() || app.runs.needs_rollouts_level())
-        || model.keys.iter().any(|reply| matches!(reply.change, Change::SetRollout { .. }))
-        || model.access.revocations.version > 0
-        || model.access.awaits_revocations
-        || model.images.values().any(|image| !image.manifests.is_only_amd64())
-        || model.last_backup.is_some()
-        || !model.successors.is_empty()
-        || model.nodes.values().any(|node| node.shutdown.is_some())
-        || specs().any(|spec| spec.field_of_rollouts_level().is_some())
-        || model.access.quotas.values().any(|limits| limits.counts_use || limits.disk.is_some())
-    {
-        return FORMAT;
-    }
-    if specs().any(|spec| spec.field_of_observability_level().is_some()) {
-        return 9;
-    }
-    if model.access.version > 0 {
-        return 8;
-    }
-    if model.apps.values().any(|app| app.runs != Default::default())
-        || model.keys.iter().any(|reply| matches!(reply.change, Change::Run(_)))
-        || model.has_volume_of_several_apps()
-        || specs().any(|spec| spec.field_of_projects_level().is_some())
-    {
-        return 7;
-    }
-    let has_override = model.apps.values().any(|app| app.scale_override.is_some());
-    let has_new_replies = model.keys.iter().any(|reply| reply.change.needs_elasticity_level());
-    if has_override
-        || has_new_replies
-        || model.pools != Default::default()
-        || specs().any(|spec| spec.field_of_elasticity_level().is_some())
-    {
-        return 6;
-    }
-    if specs().any(|spec| spec.standby().is_some()) {
-        return 5;
-    }
-    if model.acme != Default::default() || specs().any(|spec| spec.has_route_certificates()) {
-        return 4;
-    }
-    if specs().any(|spec| spec.needs_auto_defaults_level()) {
-        return 3;
-    }
-    let has_counted = model.ids_skipped_for > 0 || model.last_volume_generation.0 > 0 || model.last_operation.0 > 0;
-    let has_adopted = !model.skipped_apps.is_empty() || model.apps.values().any(|app| app.skipped_revision.0 > 0);
-    let has_replies = model.keys.iter().any(|reply| reply.change.needs_operations_level());
-    if has_counted || has_adopted || has_replies { 2 } else { 1 }
-}
+/// The newest version of the stored form. Later ones are rejected, because this version would drop a part of them.
+const FORMAT: u32 = feature_level::LATEST - 1;
 
 pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
     wire::Snapshot {
-        format: format(model),
+        format: model.group.level_in_use() - 1,
         cluster: model.cluster.clone(),
         incarnation: model.incarnation,
         observing: model.observing,
@@ -108,7 +51,7 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         keys: model.keys.iter().map(kept_to_log).collect(),
         range: model.range.map(|range| range.to_string()).unwrap_or_default(),
         registries: model.registries.iter().map(|(host, settings)| registry_to_log(host, settings)).collect(),
-        group: (model.group.version > 0).then(|| group_to_log(model.group.clone())),
+        group: (model.group != Default::default()).then(|| group_to_log(model.group.clone())),
         secrets: secrets_to_log(&model.secrets),
         last_secret_version: model.last_secret_version,
         volumes: volumes_to_log(&model.volumes),
@@ -222,13 +165,13 @@ fn app_to_log(app: &App) -> wire::App {
 
 fn app_from_log(app: wire::App) -> Result<App> {
     Ok(App {
+        address: crate::migrate::address_of(&app),
         id: AppId(app.id),
         generation: Generation(app.generation),
         current: revision_from_log(required("current", app.current)?)?,
         previous: app.previous.map(revision_from_log).transpose()?,
         last_good: app.last_good.map(revision_from_log).transpose()?,
         wanted: app.wanted,
-        address: app.address.unwrap_or(if app.id <= MAX_ADDRESS { app.id } else { 0 }),
         skipped_revision: RevisionNumber(app.skipped_revision),
         scale_override: app.scale_override.map(override_from_log),
         pushed: pushed_from_log(app.pushed),
@@ -237,7 +180,7 @@ fn app_from_log(app: wire::App) -> Result<App> {
         rollout: phase_from_log(app.rollout),
         memory_peak: app.memory_peak.map(peak_from_log),
         earlier: convert_each("earlier", app.earlier, revision_from_log)?,
-        counted: app.counted.map(counted_from_log).unwrap_or_default(), // of a log from before it was kept
+        counted: app.counted.map(counted_from_log).unwrap_or_default(),
     })
 }
 

@@ -114,6 +114,12 @@ fn of_node(
         add(format!("lost; last heard {when} {}", status.heard.utc()), &next_step);
         return problems;
     }
+    if core.view().cluster().is_some_and(|cluster| cluster.has_outdated_agent(node)) {
+        add(
+            "its agent is below the cluster's feature level, so it gets no new replicas".to_owned(),
+            "upgrade this node",
+        );
+    }
     if status.facts.is_disk_full {
         add("its disk is full, so it starts no replicas".to_owned(), MAKE_ROOM);
     } else if let Some((limit, 0)) = status.measured.headroom {
@@ -144,10 +150,7 @@ fn of_node(
         );
     }
     if server.reported.certificate_ends_unix_ms < server.reported.clock_unix_ms.saturating_add(renewal_margin_ms) {
-        add(
-            "its certificate expires within 21 days, and was not renewed".to_owned(),
-            "upgrade its agent if it is older than the controllers, or read the agent's log",
-        );
+        add("its certificate expires within 21 days, and was not renewed".to_owned(), "read the agent's log");
     }
     problems
 }

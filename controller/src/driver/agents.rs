@@ -46,9 +46,9 @@ impl Driver {
             AgentMessage::Volumes { node, session, report } => Input::Volumes { node, session, report },
             AgentMessage::Metrics { node, session, readings } => Input::Metrics { node, session, readings },
             AgentMessage::ChallengesServed { node, version } => Input::ChallengesServed { node, version },
-            AgentMessage::Invalid { node, session, reason } => {
-                tracing::warn!(%node, %session, reason, "an agent sent an invalid message; its session ends");
-                self.sessions.close(session, reason, false, self.core.model());
+            AgentMessage::Refused { node, session, reason, retry } => {
+                tracing::warn!(%node, %session, reason, "an agent's message is refused; its session ends");
+                self.sessions.close(session, reason, retry, self.core.model());
                 Input::Disconnected { node, session }
             }
             AgentMessage::Disconnected { node, session } => {

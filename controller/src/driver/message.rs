@@ -110,11 +110,13 @@ pub(crate) enum AgentMessage {
         session: SessionId,
         readings: Vec<MetricReading>,
     },
-    /// The agent sent an invalid message. Ends the session.
-    Invalid {
+    /// The agent sent an invalid message, or is too old. Ends the session.
+    Refused {
         node: NodeId,
         session: SessionId,
         reason: String,
+        /// The agent may connect again by itself.
+        retry: bool,
     },
     Disconnected {
         node: NodeId,

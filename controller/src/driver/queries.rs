@@ -13,7 +13,7 @@ use bellows_core::view::explain::Answer;
 use bellows_core::view::settled::Settled;
 use bellows_proto::operator as wire;
 use bellows_types::ClusterRange;
-use bellows_types::{RevisionNumber, capability};
+use bellows_types::RevisionNumber;
 use tonic::Status;
 
 use super::message::Query;
@@ -185,7 +185,7 @@ impl Driver {
             dashboard: self.peers.own().dashboard,
             leader: self.known_leader().map(|leader| self.peers.address_of(leader.id)).unwrap_or_default(),
             members: count(model.group.members.len().max(1)),
-            capabilities: capability::all().into_iter().collect(),
+            capabilities: bellows_types::feature_level::feature_names(true),
             members_up: count(self.peers.reachable().len()),
         }
     }

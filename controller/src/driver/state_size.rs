@@ -11,7 +11,7 @@ use prost::Message as _;
 
 use crate::convert::{change_alone_to_log, model_to_log};
 
-/// Controllers of earlier releases receive snapshots of up to 96 MiB. The rest is left for the leader's own records.
+/// A new member receives the state as one snapshot. The leader's own records may exceed this limit.
 pub(crate) const MAX_STATE_BYTES: usize = 80 << 20;
 
 /// Repeated attempts of a tenant must not keep the leader measuring.
@@ -107,7 +107,6 @@ pub(super) fn can_grow(change: &Change) -> bool {
         Change::StartOperation(start) => start.with.as_ref().is_some_and(can_grow),
         Change::SetSecret { value, .. } => value.is_some(),
         Change::SetRegistry { settings, .. } => *settings != Default::default(),
-        Change::SetVolumes { volumes, .. } => volumes.values().any(Option::is_some),
         Change::Run(change) => matches!(change.step, bellows_core::model::runs::RunStep::Start(_)),
         Change::ApplyApp { .. } | Change::ApplyApps { .. } | Change::RegisterImage { .. } => true,
         _ => false,

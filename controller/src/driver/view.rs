@@ -193,6 +193,7 @@ fn node_to_wire(view: View<'_>, row: NodeRow) -> wire::Node {
         replicas_with_volumes: if row.state == "draining" { view.replicas_with_volumes(row.id) } else { 0 },
         state: row.state,
         link_address: row.link_address,
+        needs_upgrade: row.is_outdated,
         broken_links: Vec::new(),
         capacity: Some(row.capacity.into()),
         used: Some(row.used.into()),

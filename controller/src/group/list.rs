@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bellows_proto::member::MemberStatus;
 use bellows_proto::node::MemberAddresses;
 use bellows_proto::operator::{ListMembersResponse, Member};
-use bellows_types::version;
 use tokio::sync::watch;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::WatchStream;
@@ -21,6 +20,7 @@ impl GroupService {
     pub(crate) async fn list(&self) -> Result<ListMembersResponse, Status> {
         let (group, own, mut reachable) = (self.current().await?, self.peers.own(), self.peers.reachable());
         let leader = self.driver.leader().borrow().map(|leader| leader.id);
+        let feature_level = group.level_in_use();
         let members = group.members.into_iter().map(|(id, member)| {
             let role = match member.voter {
                 _ if leader == Some(id) => "leader",
@@ -34,14 +34,14 @@ impl GroupService {
                     reachable: true,
                     problems: problems(&status, &own),
                     behind: own.applied.saturating_sub(status.applied),
-                    version: version::of_member(&status.version, status.feature_level).to_owned(),
+                    version: status.version,
                     feature_level: status.feature_level,
                     dashboard: status.dashboard,
                     ..listed
                 },
             }
         });
-        Ok(ListMembersResponse { members: members.collect(), feature_level: group.feature_level })
+        Ok(ListMembersResponse { members: members.collect(), feature_level })
     }
 
     /// Publishes the addresses and the leader after each change, until the controller stops.

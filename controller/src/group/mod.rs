@@ -2,6 +2,7 @@
 
 mod keys;
 mod list;
+pub(crate) mod preflight;
 mod upkeep;
 
 use std::sync::Arc;
@@ -57,11 +58,11 @@ impl GroupService {
     pub(crate) async fn current(&self) -> Result<GroupState, Status> {
         let mut group = self.driver.read(|core| core.model().group.clone()).await?;
         if group.version == 0 {
-            let MemberStatus { id, address, dashboard, feature_level, .. } = self.peers.own();
+            let MemberStatus { id, address, dashboard, .. } = self.peers.own();
             let key = key_fingerprint(&self.identity.key);
-            let dashboard_port = port_of(&dashboard).filter(|_| feature_level >= feature_level::ACCOUNTS);
+            let dashboard_port = port_of(&dashboard);
             group.members.insert(id, MemberRecord { key, address, voter: true, replaces: None, dashboard_port });
-            (group.last_member, group.feature_level) = (id, feature_level);
+            (group.last_member, group.feature_level) = (id, group.level_in_use());
             group.permitted = self.initial_settings.clone();
         }
         Ok(group)
@@ -81,20 +82,20 @@ impl GroupService {
             Ok(description) => description,
             Err(error) => return Err(self.refuse(&error).await),
         };
-        if group.version == 0 {
-            self.save_identity().await?;
-        }
         group.version += 1;
         let request = Request::SetGroup { group: Box::new(group.clone()), description };
         accepted(self.driver.request(by, "", request).await?).map(|_| group)
     }
 
-    /// Makes the first release refuse the state directory, instead of dropping the secrets, mounts and names that it does not know.
-    pub(crate) async fn lock_out_first_release(&self) -> Result<(), Status> {
-        match self.driver.read(|core| core.model().group.version).await? {
-            0 => self.save_identity().await,
-            _ => Ok(()),
+    /// Asks the core to raise the cluster's feature level, until that is the latest one.
+    pub(crate) async fn raise_feature_level(&self) -> Result<(), Status> {
+        if self.peers.group().feature_level >= feature_level::LATEST {
+            return Ok(());
         }
+        // No controller with a lower level may join meanwhile.
+        let _one_at_a_time = self.changing.lock().await;
+        let request = Request::RaiseFeatureLevel { offered: self.current().await?.offered_level(&self.observed()) };
+        accepted(self.driver.request(Requester::Controller("the leader".to_owned()), "", request).await?).map(drop)
     }
 
     async fn refuse(&self, error: &GroupError) -> Status {
@@ -135,6 +136,8 @@ impl GroupService {
         {
             return Err(InvalidField::new("address", "is not HOST:PORT; check --advertise").into());
         }
+        feature_level::check("the joining controller", feature_level)
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let key = self.identity.authority.check_request(&certificate_request_der);
         let key = key_fingerprint(&key.map_err(|error| Status::invalid_argument(error_chain(&error)))?.0);
         let mut id = 0;

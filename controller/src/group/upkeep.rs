@@ -29,15 +29,17 @@ impl GroupService {
         loop {
             tokio::time::sleep(INTERVAL).await;
             if self.driver.leads()
-                && let Err(status) = self
-                    .update(Requester::Controller("the leader".to_owned()), |group| {
-                        Ok(group.advance(self.peers.id, &self.observed())?.unwrap_or_default())
-                    })
-                    .await
+                && let Err(status) = self.advance().await
             {
                 tracing::debug!(cause = status.message(), "a change of the members is repeated");
             }
         }
+    }
+
+    async fn advance(&self) -> Result<(), Status> {
+        let by = Requester::Controller("the leader".to_owned());
+        self.update(by, |group| Ok(group.advance(self.peers.id, &self.observed())?.unwrap_or_default())).await?;
+        self.raise_feature_level().await
     }
 
     pub(crate) async fn watch_disk(self: Arc<Self>) {

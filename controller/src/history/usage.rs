@@ -1,7 +1,6 @@
 //! The records with what apps use, and with the signals that scale them.
 //!
-//! A record has rows of a fixed size, sorted by app, so that a chart decodes only its own. These records have series of their own, because
-//! controllers of earlier releases read the request samples of this one, and ignore series that they do not know.
+//! A record has rows of a fixed size, sorted by app, so that a chart decodes only its own. These records have series of their own.
 
 use std::collections::BTreeMap;
 

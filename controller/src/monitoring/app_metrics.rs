@@ -45,7 +45,7 @@ impl ObservedApp {
 /// A job that has never succeeded has the time 0, so that an alert on its age fires for it too.
 fn last_success(app: &bellows_core::model::App) -> Option<Timestamp> {
     app.current.spec.job()?;
-    // An earlier version has not stored the time.
+    // The time of the last success may be unknown.
     let kept = || app.runs.ended.iter().rfind(|run| run.is_declared() && run.outcome() == Some(RunOutcome::Succeeded));
     Some(app.runs.succeeded_at.or_else(|| Some(kept()?.changed_at)).unwrap_or_default())
 }

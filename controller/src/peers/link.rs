@@ -116,8 +116,7 @@ impl Peers {
     async fn introduce(&self, client: &mut MembersClient<Channel>) -> Result<u64, Status> {
         let other = in_time(client.introduce(self.own())).await?.into_inner();
         let id = other.id;
-        self.record(other);
-        Ok(id)
+        self.record(other).map(|()| id)
     }
 
     async fn serve_connection(&self, to: u64, address: &str) -> Result<Infallible, Status> {

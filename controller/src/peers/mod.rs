@@ -16,6 +16,7 @@ use bellows_core::model::group::GroupState;
 use bellows_member::{MemberId, RaftMessage};
 use bellows_proto::member::MemberStatus;
 use bellows_proto::member::members_client::MembersClient;
+use bellows_types::feature_level;
 pub(crate) use snapshot::SnapshotReceiver;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
@@ -116,7 +117,7 @@ impl Peers {
     pub(crate) fn set_applied(&self, applied: u64, group: &GroupState) {
         let mut directory = self.lock();
         directory.own.applied = applied;
-        if directory.group.version != group.version {
+        if (directory.group.version, directory.group.feature_level) != (group.version, group.feature_level) {
             directory.group = Arc::new(group.clone());
             self.changed.send_replace(());
         }
@@ -213,8 +214,7 @@ impl Peers {
             return Err(Status::already_exists(format!("controller m{id} already runs at {}", running.address)));
         }
         drop(directory);
-        self.record(other);
-        Ok(())
+        self.record(other)
     }
 
     /// Accepts calls only from a current member that has introduced itself.
@@ -228,11 +228,15 @@ impl Peers {
         }
     }
 
-    fn record(&self, other: MemberStatus) {
+    /// A member that is too old keeps running and retries, so that it can be upgraded.
+    fn record(&self, other: MemberStatus) -> Result<(), Status> {
+        feature_level::check(&format!("controller m{}", other.id), other.feature_level)
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let mut directory = self.lock();
         directory.reported.extend(other.peers.clone());
         directory.heard.insert(other.id, (other, Instant::now()));
         self.changed.send_replace(());
+        Ok(())
     }
 
     fn lock(&self) -> MutexGuard<'_, Directory> {

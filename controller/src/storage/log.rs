@@ -17,7 +17,7 @@ const GROUP: u64 = 1;
 /// Key of the state record within the group.
 const STATE_KEY: &[u8] = b"state";
 
-/// Key of the commit index. Logs of the first release have none.
+/// Key of the commit index. A log may lack it.
 const COMMIT_KEY: &[u8] = b"commit";
 
 /// Size of a log file. Small files free disk space sooner after a snapshot.

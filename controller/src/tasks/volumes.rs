@@ -27,9 +27,7 @@ impl TaskRunner {
         label: &VolumeLabel,
         action: VolumeAction,
     ) -> Result<TaskResult, Status> {
-        Ok(size_of(self.open(node, action.call(label))?)
-            .await?
-            .map_or(TaskResult::Done, |size| TaskResult::Sized(Bytes(size.size_bytes))))
+        size_of(self.open(node, action.call(label))?).await.map(|_| TaskResult::Done)
     }
 
     pub(super) async fn stage(

@@ -13,7 +13,6 @@
 
 mod appfile;
 mod builds;
-mod capabilities;
 mod cli;
 mod client_only;
 mod cluster_images;

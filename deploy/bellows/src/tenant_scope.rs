@@ -3,9 +3,7 @@
 //! An empty list of one tenant names that tenant. If the command chose the tenant, and others exist, a note says so.
 
 use bellows_proto::access::ListTenantsRequest;
-use bellows_types::capability::TENANT_LISTS;
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -56,8 +54,8 @@ impl TenantFlags {
 async fn may_have_others(connection: &mut Connection, tenant: &str) -> Result<bool, Failure> {
     match connection.call_access(async |client| client.list_tenants(ListTenantsRequest {}).await).await {
         Ok(listed) => Ok(listed.tenants.iter().any(|other| other.tenant != tenant)),
-        // Earlier controllers cannot list tenants, and neither can a token without the action `read`.
-        Err(failure) if failure.is_unsupported || failure.is_denied => Ok(true),
+        // A token without the action `read` cannot list tenants.
+        Err(failure) if failure.is_denied => Ok(true),
         Err(failure) => Err(failure),
     }
 }
@@ -78,14 +76,6 @@ impl TenantScope {
     /// Returns the field `tenant` of a request, which is empty for all tenants.
     pub fn requested(&self) -> String {
         self.tenant.clone().unwrap_or_default()
-    }
-
-    /// Fails if the leader could answer a request for all tenants with the objects of `default`.
-    pub async fn require_support(&self, connection: &mut Connection) -> Result<(), Failure> {
-        if self.is_all() {
-            LeaderCapabilities::fetch(connection).await?.require(TENANT_LISTS, "--all-tenants")?;
-        }
-        Ok(())
     }
 
     /// Returns a table that begins with the column TENANT after `--all-tenants`. Its rows come from [`Self::cells`].

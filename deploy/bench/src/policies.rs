@@ -41,7 +41,7 @@ pub fn run(arguments: &Arguments, globals: &Globals) -> Result<(), Failure> {
     rows::print(&targets.collect::<Vec<_>>(), globals)
 }
 
-/// Rows of the first mix have no prefix, as in earlier releases.
+/// Rows of the first mix have no prefix.
 fn group_name(result: &LoadResult) -> String {
     let start = format!("start in {}", result.start_time);
     if is_first_mix(result) { start } else { format!("{}, {start}", result.mix) }

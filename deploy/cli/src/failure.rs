@@ -28,8 +28,6 @@ pub struct Failure {
     pub(crate) code: Option<ErrorCode>,
     /// The credential is valid, but lacks the permission.
     pub is_denied: bool,
-    /// The controller or an agent is too old for the request.
-    pub is_unsupported: bool,
 }
 
 impl Failure {
@@ -43,7 +41,6 @@ impl Failure {
             exit_code: None,
             code: None,
             is_denied: false,
-            is_unsupported: false,
         }
     }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bellows_proto::operator as wire;
-use bellows_types::version;
 use tokio_stream::StreamExt;
 
 use crate::connection::{self, Connection};
@@ -108,10 +107,5 @@ pub async fn member_token(
 }
 
 pub async fn list_members(connection: &mut Connection) -> Result<wire::ListMembersResponse, Failure> {
-    let mut list = connection.call(async |client| client.list_members(wire::ListMembersRequest {}).await).await?;
-    // A controller before version 0.4 passes on what the members report.
-    for member in &mut list.members {
-        member.version = version::of_member(&member.version, member.feature_level).to_owned();
-    }
-    Ok(list)
+    connection.call(async |client| client.list_members(wire::ListMembersRequest {}).await).await
 }

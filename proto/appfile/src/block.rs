@@ -211,6 +211,10 @@ pub fn join(path: &str, name: &str) -> String {
 
 fn unknown_field(name: &str, path: &str, known: &[&str]) -> String {
     let block = if path.is_empty() { String::new() } else { format!(" in {path}") };
+    if (path, name) == ("concurrency", "target") {
+        return "concurrency.target is no longer a field; remove it, or set `policy.concurrency.target` to scale by requests"
+            .to_owned();
+    }
     let advice = foreign::field_advice(name);
     match closest(name, known) {
         // Inside a block, a similar field of the same block is the better advice.

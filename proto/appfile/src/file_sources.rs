@@ -50,7 +50,7 @@ pub fn read(source: &Path, target: &str, is_binary: bool) -> Result<FileMount, F
     Ok(mount)
 }
 
-/// Stores text as text, which earlier agents understand too.
+/// Stores text as text, which `bellows get` and `bellows diff` can show.
 pub fn set_bytes(mount: &mut FileMount, bytes: Vec<u8>) {
     match as_text(&bytes) {
         Some(text) => mount.content = text.to_owned(),

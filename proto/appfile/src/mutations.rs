@@ -25,7 +25,7 @@ pub fn valid_documents() -> Vec<Value> {
             { "listen": 5432, "to": "admin" },
             { "host": "shop.example.org", "tls": "auto" }, { "listen": 8001, "tls": { "secret": "web-tls" } },
         ],
-        "concurrency": { "limit": 10, "target": 7 },
+        "concurrency": { "limit": 10 },
         "hold": { "requests": 1000, "bytes": "16Mi", "time": "10s" }, "slow_start": "5s",
         "egress": true, "security": { "drop_capabilities": ["net_raw"], "deny_calls": ["ptrace"],
             "add_capabilities": ["sys_ptrace"], "add_calls": ["kcmp"] },

@@ -75,7 +75,6 @@ fn add_cpu_and_memory(block: &mut BlockFormat<AppSpec>) {
     block.rule(|app, block, _| {
         let has_default_values = reserved(app).cpu_milli == ReplicaLimits::DEFAULT_CPU.0 && !block.has("cpu_limit");
         app.no_cpu_limit = has_default_values && !block.has("cpu");
-        app.cpu_is_declared = has_default_values && block.has("cpu");
     });
 }
 

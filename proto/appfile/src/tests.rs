@@ -146,7 +146,7 @@ const INVALID: &[(&str, &str, bool)] = &[
     ("policy of requests without a port", "name: web\nimage: web\npolicy: {max: 4, concurrency: {target: 9}}\n", true),
     (
         "targets that contradict",
-        "name: web\nimage: web\nports: [80]\nroutes: [{}]\nconcurrency: {limit: 4, target: 0}\npolicy: {max: 4, concurrency: {target: 9}, cpu: {target: 0%}}\n",
+        "name: web\nimage: web\nports: [80]\nroutes: [{}]\nconcurrency: {limit: 4, target: 3}\npolicy: {max: 4, concurrency: {target: 9}, cpu: {target: 0%}}\n",
         true,
     ),
     ("rate without time", "name: web\nimage: web\npolicy: {max: 4, up: {copies: 0}, cpu: {target: 60%}}\n", true),

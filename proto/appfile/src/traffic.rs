@@ -14,8 +14,6 @@ use super::scalars::{duration, integer, keyword, non_empty_text, size};
 use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
 
-/// Concurrent requests of a replica, without a limit and a policy.
-const DEFAULT_TARGET: u32 = 100;
 const CONCURRENCY: &str = "Concurrent requests of each replica";
 const STICKY_NAME_COMPLAINT: &str = "is not a valid name; use 1 to 64 letters, digits, \"-\" and \"_\"";
 const HOLD: &str = "Requests that each node queues while no replica can take them";
@@ -24,7 +22,9 @@ const HOLD: &str = "Requests that each node queues while no replica can take the
 pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.dependent_field("routes", |app| routes(&app.ports), |app| &mut app.routes)
         .describe("Requests that are sent to the app; every node accepts them");
-    app.field("concurrency", concurrency().optional(), |app| &mut app.concurrency).describe(CONCURRENCY);
+    let limited = |app: &AppSpec| app.concurrency.filter(|concurrency| concurrency.limit.is_some());
+    app.mapped_field("concurrency", concurrency(), limited, |app, concurrency| app.concurrency = Some(concurrency))
+        .describe(CONCURRENCY);
     let printed_hold = |app: &AppSpec| app.hold.filter(|hold| *hold != default_hold());
     app.mapped_field("hold", hold(), printed_hold, |app, hold| app.hold = Some(hold))
         .default(default_hold())
@@ -34,7 +34,6 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.field("sticky", sticky().optional(), |app| &mut app.sticky)
         .describe("Send all requests of a session to one replica: `cookie`, or the name of a cookie or a header field");
     app.rule(|app, block, problems| {
-        app.concurrency = with_default_target(app.concurrency, app);
         if app.ports.is_empty() && request_target(app).is_some() {
             let message =
                 "ports: the policy counts requests, but the app has no valid port; add for example `ports: [8080]`";
@@ -73,38 +72,22 @@ fn request_target(spec: &AppSpec) -> Option<RequestTarget> {
     found
 }
 
-/// The default target is that of the policy, else the limit.
-fn with_default_target(concurrency: Option<Concurrency>, spec: &AppSpec) -> Option<Concurrency> {
-    let policy_target = request_target(spec).and_then(RequestTarget::concurrency);
-    if concurrency.is_none() && policy_target.is_none() && spec.routes.is_empty() {
-        return None;
-    }
-    let Concurrency { limit, target } = concurrency.unwrap_or_default();
-    Some(Concurrency { limit, target: target.or(policy_target).or(limit).or(Some(DEFAULT_TARGET)) })
-}
-
 /// Reports a target above `concurrency.limit`.
 fn check_limit(block: &Block<'_>, spec: &AppSpec, problems: &mut Problems<'_>) {
-    let Some(Concurrency { limit: Some(limit), target }) = spec.concurrency else { return };
-    let policy_target = request_target(spec).and_then(RequestTarget::concurrency);
-    let targets =
-        [("policy", "policy.concurrency.target", policy_target), ("concurrency", "concurrency.target", target)];
-    let above = targets.into_iter().find(|(.., target)| target.is_some_and(|target| target > limit));
-    if let Some((name, path, Some(target))) = above {
+    let limit = spec.concurrency.and_then(|concurrency| concurrency.limit);
+    let target = request_target(spec).and_then(RequestTarget::concurrency);
+    if let Some((limit, target)) = limit.zip(target).filter(|(limit, target)| target > limit) {
+        let path = "policy.concurrency.target";
         let message = format!("{path}: {target} is more than concurrency.limit, which is {limit}");
-        problems.add(block.position_of(name), path, message);
+        problems.add(block.position_of("policy"), path, message);
     }
 }
 
 fn concurrency() -> ValueFormat<Concurrency> {
-    let requests = || integer(bounds::CONCURRENCY, "10").optional();
-    let mut block = BlockFormat::<Concurrency>::new("fields, for example {limit: 10, target: 7}");
+    let mut block = BlockFormat::<Concurrency>::new("fields, for example {limit: 10}");
     block
-        .field("limit", requests(), |concurrency| &mut concurrency.limit)
+        .field("limit", integer(bounds::CONCURRENCY, "10").optional(), |concurrency| &mut concurrency.limit)
         .describe("Maximum; further requests wait [default: no limit]");
-    block
-        .field("target", requests(), |concurrency| &mut concurrency.target)
-        .describe("Deprecated, and has no effect; use `policy.concurrency.target`");
     block.build().named("Concurrency", CONCURRENCY)
 }
 
@@ -142,7 +125,7 @@ fn sticky() -> ValueFormat<Sticky> {
 
 fn default_hold() -> Hold {
     let HoldLimits { requests, bytes, time, .. } = HoldLimits::default();
-    Hold { requests, bytes: bytes.0, time_ms: time.0, covers_start: true, time_is_declared: false }
+    Hold { requests, bytes: bytes.0, time_ms: time.0, covers_start: true, ..Hold::default() }
 }
 
 fn hold() -> ValueFormat<Hold> {
@@ -160,9 +143,6 @@ fn hold() -> ValueFormat<Hold> {
         .mapped_field("time", duration(bounds::HOLD_TIME_MS, "10s"), declared_time, |hold, ms| hold.time_ms = ms)
         .default(default_hold().time_ms)
         .describe("Maximum time for each request [default: enough for the app's measured start, at least {}]");
-    block.rule(|hold, block, _| {
-        hold.covers_start = !block.has("time");
-        hold.time_is_declared = block.has("time") && hold.time_ms == default_hold().time_ms;
-    });
+    block.rule(|hold, block, _| hold.covers_start = !block.has("time"));
     block.build().named("Hold", HOLD)
 }

@@ -2,6 +2,7 @@
 
 mod credential;
 mod dial;
+pub mod handshake;
 mod lookup;
 mod pinned;
 mod renamed;

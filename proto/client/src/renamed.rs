@@ -11,7 +11,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::SERVER_NAME;
 
-/// Accepts what a connection to [`SERVER_NAME`] would accept. Controllers of earlier releases have no other common name.
+/// Accepts what a connection to [`SERVER_NAME`] would accept.
 #[derive(Debug)]
 pub(crate) struct AnyController(Arc<WebPkiServerVerifier>);
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Has the names that OCI images use. Earlier releases knew only the default.
+/// Has the names that OCI images use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Architecture {
@@ -67,7 +67,7 @@ pub type ManifestDigests = BTreeMap<Architecture, String>;
 
 /// The manifest digests of an image, as they are stored beside the image's digest, which is the first of them.
 ///
-/// It is empty for an image that has only amd64, so that earlier releases can read such images and their apps.
+/// It is empty for an image that has only amd64: see `AppSpec::digest`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageManifests(ManifestDigests);
 

@@ -9,7 +9,6 @@ mod address_range;
 pub mod allowance;
 pub mod app;
 pub mod architecture;
-pub mod capability;
 pub mod capacity;
 mod error_chain;
 pub mod feature_level;
@@ -29,7 +28,6 @@ pub mod shell;
 pub mod tenant_limits;
 pub mod time;
 pub mod units;
-pub mod version;
 pub mod volume;
 #[cfg(feature = "wire")]
 pub mod wire;

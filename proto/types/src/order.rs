@@ -39,14 +39,13 @@ pub enum OrderAction {
         grace: Millis,
     },
     /// Sends SIGTERM as soon as the replica does not hold its busy mark. Irrevocable; the replica is reported as stopping at once.
-    /// Only for agents with [`crate::capability::STOP_AFTER_JOB`].
     StopAfterJob {
         /// SIGTERM is sent after this time at the latest.
         deadline: Millis,
         /// SIGKILL is sent this long after the deadline, even if SIGTERM came earlier.
         grace: Millis,
     },
-    /// Puts the replica into standby, or changes its terms there. Ends a `Park`. Only for agents with [`crate::capability::STANDBY`].
+    /// Puts the replica into standby, or changes its terms there. Ends a `Park`.
     Standby(Box<StandbyTerms>),
     /// Takes the replica out of standby as soon as its node has room, or changes its terms while it is awake. Only for the same agents.
     Wake(Box<StandbyTerms>),

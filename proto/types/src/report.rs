@@ -201,7 +201,7 @@ pub struct ReplicaReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Termination {
     pub exit: ExitStatus,
-    // The agent's journal stores this type: `why` and `wanted` are its released field names.
+    // The agent's journal stores this type: `why` and `wanted` are its stored field names.
     #[serde(rename = "why")]
     pub reason: Reason,
     /// True when an order stopped the replica, or its disconnect policy did. The order may come from an earlier leader.

@@ -106,6 +106,8 @@ pub struct NodeView {
     pub architecture: Option<String>,
     /// Where other nodes reach its replicas.
     pub link_address: Option<String>,
+    /// Its agent is below the cluster's feature level, so it gets no new replicas.
+    pub needs_upgrade: bool,
     pub broken_links: Vec<BrokenLinkView>,
 }
 
@@ -294,6 +296,7 @@ impl From<operator::Node> for NodeView {
             labels: node.labels,
             version: node.version,
             architecture: non_empty(node.architecture),
+            needs_upgrade: node.needs_upgrade,
             link_address: Some(node.link_address).filter(|address| !address.is_empty()),
             broken_links: node
                 .broken_links

@@ -8,7 +8,7 @@ use bellows_types::{Bytes, CpuMilli};
 
 use super::SimulatedWorkload;
 use super::client_workload::RequestTarget;
-use super::event::{ControllerIndex, ServerIndex};
+use super::event::ControllerIndex;
 use super::simulation::Simulation;
 use crate::random::RandomStream;
 
@@ -29,12 +29,6 @@ pub(super) fn started_app(order: &Order) -> Option<AppId> {
 }
 
 impl Simulation {
-    pub(super) fn add_proofs(&mut self, server: ServerIndex, apps: impl Iterator<Item = AppId>) {
-        if let Some(proofs) = &mut self.servers[server].proofs {
-            proofs.extend(apps);
-        }
-    }
-
     pub(super) fn unrecorded_ports(&self, leader: ControllerIndex) -> Option<String> {
         let model = Some(self.controllers[leader].core.model()).filter(|model| model.access.version > 0)?;
         self.servers.iter().filter(|server| !server.removed).find_map(|server| {

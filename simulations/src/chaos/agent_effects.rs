@@ -53,7 +53,7 @@ impl Simulation {
                     ..self.servers[index].facts()
                 };
                 if let Some(stream) = self.servers[index].stream {
-                    // Every fourth agent sends complete heartbeats, as those of earlier releases do.
+                    // Every fourth agent sends complete heartbeats.
                     self.streams[stream].packer = (index % 4 != 3).then(|| ReportPacker::new(&mut inventory));
                     self.send_up(stream, ToController::Hello { facts: Box::new(facts), inventory, remembered });
                 }

@@ -210,9 +210,6 @@ impl Simulation {
     }
 
     pub(crate) fn join_server(&mut self, server: ServerIndex) {
-        if self.options.accounts {
-            self.servers[server].proofs.get_or_insert_default();
-        }
         let known = &self.servers[server];
         let (name, machine, labels) = (known.name.clone(), known.identity.clone(), known.labels());
         self.request(RequestTarget::Server(server), Request::Join { name, machine, labels });

@@ -134,9 +134,9 @@ pub enum InjectedBug {
     DropReservation,
     /// The leader retires the newest replica, busy or not.
     RetireNewest,
-    /// The leader knows a volume by its name alone, as releases before generations did.
+    /// The leader knows a volume by its name alone.
     IgnoreGenerations,
-    /// A restored leader continues with the backup's ids and believes those of replicas, as earlier releases did.
+    /// A restored leader continues with the backup's ids and believes those of replicas.
     TrustRestoredIds,
     /// Agents wake standby replicas without looking at the node's capacity.
     WakeWithoutRoom,

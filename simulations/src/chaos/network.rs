@@ -100,7 +100,7 @@ pub(crate) struct AgentStream {
     pub(crate) greeted: bool,
     /// Specs that need not be sent again in this session.
     pub(crate) specs_sent: BTreeSet<agent::SpecDigest>,
-    /// `None` before the hello, and for an agent of an earlier release.
+    /// `None` before the hello, and for an agent that sends complete heartbeats.
     pub(crate) packer: Option<leader::ReportPacker>,
     pub(crate) to_controller_until: u64,
     pub(crate) to_agent_until: u64,

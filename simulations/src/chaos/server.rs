@@ -53,8 +53,8 @@ pub(crate) struct SimulatedServer {
     pub(crate) ingress: SimulatedIngress,
     /// Survives a power cut.
     pub(crate) disk: SimulatedDisk,
-    /// The apps that it can prove to a leader. Absent in a simulation without accounts.
-    pub(crate) proofs: Option<std::collections::BTreeSet<agent::AppId>>,
+    /// The apps that it can prove to a leader.
+    pub(crate) proofs: std::collections::BTreeSet<agent::AppId>,
     /// The latest list that its agent has accepted.
     pub(crate) bookings: Vec<bellows_types::capacity::AppBooking>,
     /// For a server of a pool: the provider has created it, and has not deleted it.
@@ -88,7 +88,7 @@ impl SimulatedServer {
             last_contact: 0,
             stream: None,
             last_order: 0,
-            proofs: None,
+            proofs: Default::default(),
             target: number as usize,
             wake_at: u64::MAX,
             runtime: SimulatedRuntime::default(),
@@ -134,14 +134,15 @@ impl SimulatedServer {
             architecture: Default::default(),
             is_disk_full: false,
             labels: self.labels(),
-            version: "0.1.0".to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             ingress: "link".to_owned(),
             allowances: Vec::new(),
             bookings: Vec::new(),
-            capabilities: bellows_types::capability::all().into(),
-            volumes: Some(self.disk.report()),
+            feature_level: bellows_types::feature_level::LATEST,
+            has_ingress: true,
+            volumes: self.disk.report(),
             specs: Vec::new(),
-            proven_apps: self.proofs.clone().map(Vec::from_iter),
+            proven_apps: self.proofs.iter().copied().collect(),
             ports: self.ports(),
         }
     }
@@ -291,7 +292,7 @@ impl Simulation {
                     self.counts.count("orders received after their session ended");
                 }
                 self.check_delivery(index, fence, session);
-                self.add_proofs(index, orders.iter().filter_map(super::accounts::started_app));
+                self.servers[index].proofs.extend(orders.iter().filter_map(super::accounts::started_app));
                 let input = self.with_agent_faults(index, OrderDelivery { fence, session, specs, orders });
                 self.agent(index, [input]);
                 self.invariants.delivered();
@@ -299,7 +300,7 @@ impl Simulation {
             ToAgent::Routes(updates) if current => self.receive_routes(index, updates),
             ToAgent::Entrances { whole, apps, gone } if current => self.receive_entrances(index, whole, apps, gone),
             ToAgent::Routes(_) | ToAgent::Entrances { .. } => {}
-            ToAgent::Assignments(apps) if current => self.servers[index].proofs = Some(apps.into_iter().collect()),
+            ToAgent::Assignments(apps) if current => self.servers[index].proofs = apps.into_iter().collect(),
             ToAgent::Assignments(_) => {}
             ToAgent::Allowances { fence, session, version, specs, allowances, mut bookings } => {
                 if self.servers[index].agent.as_ref().is_some_and(|agent| agent.session() == Some(session)) && current {
@@ -308,7 +309,7 @@ impl Simulation {
                 if self.options.injected_bug == InjectedBug::HideBookings {
                     bookings.clear();
                 }
-                self.add_proofs(index, allowances.iter().map(|one| one.app));
+                self.servers[index].proofs.extend(allowances.iter().map(|one| one.app));
                 self.agent(index, [agent::Input::Allowances { fence, session, version, specs, allowances, bookings }]);
             }
             ToAgent::TenantLimits { session, table } if current => {

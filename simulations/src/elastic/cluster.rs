@@ -11,6 +11,7 @@ use bellows_core::state::routes::RouteUpdate;
 use bellows_core::task::{Task, TaskResult};
 use bellows_core::{Config, Core};
 use bellows_types::pool::PoolSpec;
+use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeLabel, VolumeReport};
 use bellows_types::{Bytes, Millis, Resources, SpecDigest, Timestamp};
 
 use super::agent::SimulatedNode;
@@ -108,8 +109,9 @@ impl ElasticCluster {
             Effect::Reply { outcome, .. } => self.reply = Some(outcome),
             Effect::Event(event) => self.note_event(event),
             Effect::StartTask { id, task: Task::Provider(pool, call) } => self.cloud.begin(self.now, id, *pool, call),
-            Effect::StartTask { id, task: Task::Volume { .. } } => {
-                self.inbox.push_back(Input::TaskEnded { id, result: TaskResult::Sized(VOLUME_SIZE) });
+            Effect::StartTask { id, task: Task::Volume { node, label, .. } } => {
+                self.create_volume(node, label);
+                self.inbox.push_back(Input::TaskEnded { id, result: TaskResult::Done });
             }
             Effect::Routes { node, updates, .. } => {
                 self.routes.entry(node).and_modify(|waiting| waiting.extend(updates));
@@ -123,6 +125,16 @@ impl ElasticCluster {
             | Effect::CloseSession { node, .. } => self.deliver(node, effect),
             _ => {}
         }
+    }
+
+    /// Volumes here are only created. `chaos::data` simulates the rest.
+    fn create_volume(&mut self, node: NodeId, label: VolumeLabel) {
+        let Some(agent) = self.agents.get_mut(&node) else { return };
+        let files = &mut agent.facts.volumes.files;
+        files.retain(|file| file.label != label);
+        files.push(HeldVolume { label, state: VolumeFileState::Active, size: VOLUME_SIZE, usage: None, problem: None });
+        let report = agent.facts.volumes.clone();
+        self.inbox.extend(agent.session().map(|session| Input::Volumes { node, session, report }));
     }
 
     fn note_event(&mut self, event: Event) {
@@ -194,7 +206,9 @@ impl ElasticCluster {
         let facts = NodeFacts {
             capacity,
             labels,
-            capabilities: bellows_types::capability::all().into(),
+            feature_level: bellows_types::feature_level::LATEST,
+            has_ingress: true,
+            volumes: VolumeReport { room: Bytes(1 << 40), ..VolumeReport::default() },
             ..NodeFacts::default()
         };
         self.agents.insert(node, SimulatedNode::new(self.now, node, name, facts));

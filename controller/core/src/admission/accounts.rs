@@ -2,9 +2,8 @@
 
 use bellows_types::app::NAME_RULE;
 use bellows_types::app::bounds::is_name;
-use bellows_types::feature_level;
 
-use super::{AdmissionContext, AdmittedAction, require_feature_level};
+use super::{AdmissionContext, AdmittedAction};
 use crate::context::{ClusterView, LEADER};
 use crate::model::access::{AccessChange, Account};
 use crate::model::command::{Change, Refusal};
@@ -16,7 +15,6 @@ const MAX_APPS: usize = 100;
 const MAX_NAME_BYTES: usize = 128;
 
 pub(super) fn admit(ctx: &AdmissionContext<'_>, mut change: AccessChange) -> Result<AdmittedAction, Refusal> {
-    require_feature_level(&ctx.view, feature_level::ACCOUNTS)?;
     match &mut change {
         AccessChange::AddAccount(account) => {
             check_account(account)?;
@@ -24,16 +22,12 @@ pub(super) fn admit(ctx: &AdmissionContext<'_>, mut change: AccessChange) -> Res
             set_creator(ctx, account);
         }
         AccessChange::UpdateAccount(update) => {
-            require_feature_level(&ctx.view, feature_level::ROLLOUTS)?;
             update.caller = caller_id(ctx).to_owned();
             ctx.view.model.access.updated_account(update, ctx.view.now)?;
         }
         AccessChange::SetQuota { tenant, set, .. } => {
             check_name("tenant", tenant)?;
-            set.counts_use = ctx.view.feature_level() >= feature_level::ROLLOUTS;
-            if set.disk.is_some() {
-                require_feature_level(&ctx.view, feature_level::ROLLOUTS)?;
-            }
+            set.counts_use = true;
         }
         AccessChange::UpdateSettings { add, .. } => {
             if let Some(host) = add.shared_hosts.iter().find(|host| !host.split('.').all(is_name)) {
@@ -54,7 +48,7 @@ fn first_revocation(view: &ClusterView<'_>, change: &AccessChange) -> Option<Acc
         change,
         AccessChange::RemoveAccount { .. } | AccessChange::RemoveJoinToken { .. } | AccessChange::UpdateAccount(_)
     );
-    let is_first = view.model.access.revocations.version == 0 && view.feature_level() >= feature_level::ROLLOUTS;
+    let is_first = view.model.access.revocations.version == 0;
     (revokes && is_first).then_some(AccessChange::Revocations(RevocationStep::Keep))
 }
 
@@ -121,18 +115,10 @@ fn check_action(grant: &Grant, action: AccessAction) -> Result<(), Refusal> {
 
 /// From the first account on, a new leader stops the replicas for which a node has no proof.
 fn check_agents(view: &ClusterView<'_>) -> Result<(), Refusal> {
-    for (node, status) in view.state.nodes().filter(|_| !view.model.access.requires_proofs()) {
-        let problem = match status.ever_heard {
-            false if view.may_miss_replicas() => "has not reported to this leader yet; retry in a moment",
-            true if status.facts.proven_apps.is_none() => {
-                "is too old for a cluster with users or tokens; upgrade all agents first"
-            }
-            _ => continue,
-        };
-        return Err(Refusal::Conflict(format!(
-            "the agent of node {} {problem} (`bellows nodes`)",
-            view.node_name(node)
-        )));
-    }
-    Ok(())
+    let is_unsure = view.may_miss_replicas() && !view.model.access.requires_proofs();
+    let Some((node, _)) = view.state.nodes().find(|(_, status)| is_unsure && !status.ever_heard) else { return Ok(()) };
+    Err(Refusal::Conflict(format!(
+        "the agent of node {} has not reported to this leader yet; retry in a moment (`bellows nodes`)",
+        view.node_name(node)
+    )))
 }

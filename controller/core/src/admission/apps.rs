@@ -3,10 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::StandbyMode;
-use bellows_types::capability::{
-    APP_LOGS, CANARIES, LOOPBACK_ROUTES, NO_WAKE, REPLICA_PORTS, ROUTE_CERTIFICATES, ROUTE_TIMEOUTS, STANDBY, STICKY,
-};
-use bellows_types::feature_level;
 use bellows_types::{AppId, AppSpec, Generation, NodeId};
 
 use super::defaults::{choose_protocols, with_defaults};
@@ -14,15 +10,15 @@ use super::nodes_for_volumes::VolumePlanner;
 use super::ports::PortCheck;
 use super::{
     AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, architectures, certificates, image_defaults,
-    projects, relations, require_feature_level, signals, volume_groups,
+    projects, relations, signals, volume_groups,
 };
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
 use crate::model::command::{AppDeclaration, Change, Outcome, Refusal};
 use crate::model::permitted::ForbiddenOption;
 use crate::model::secrets::CertificateReading;
-use crate::model::volumes::{VolumeRecord, restore_command, volume_keys};
-use crate::model::{App, object_key, with_tenant_flag};
+use crate::model::volumes::{restore_command, volume_keys};
+use crate::model::{App, migrate, object_key, with_tenant_flag};
 use crate::request::{AppRequest, ImageFacts};
 use crate::rules::fingerprint;
 
@@ -135,7 +131,6 @@ fn complete(
         }
         mount.version = newest.version;
     }
-    spec.image_manifests = architectures::storable(&ctx.view, std::mem::take(&mut spec.image_manifests), true)?;
     let mut notices = image_defaults::complete(&ctx.view, spec, image)?;
     notices.extend(architectures::check(&ctx.view, spec)?);
     *spec = with_defaults(&ctx.view, std::mem::take(spec), default_memory);
@@ -170,9 +165,6 @@ fn release(
         return Ok(AdmittedRequest { apps: admitted, ..AdmittedAction::Answer(outcome).into() });
     }
     let specs: Vec<&AppSpec> = apps.iter().map(|app| &*app.spec).collect();
-    if !removed.is_empty() {
-        require_feature_level(view, feature_level::PROJECTS)?;
-    }
     specs.iter().try_for_each(|spec| super::permissions::check_routes(ctx, spec))?;
     relations::check(model, &specs, &removed)?;
     projects::check(view, &specs, &removed)?;
@@ -181,13 +173,6 @@ fn release(
         return Err(Refusal::Conflict(problem).of_app(spec, apps.len()));
     }
     for app in admitted.iter_mut().filter(|app| app.changed) {
-        certificates::check_feature_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
-        if app.spec.needs_mounts_level() {
-            require_feature_level(view, feature_level::MOUNTS)?;
-        }
-        check_policy_level(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
-        check_agents_have_standby(view, &app.spec).map_err(|refusal| refusal.of_app(&app.spec, apps.len()))?;
-        app.notices.extend(ignored_fields(view, &app.spec));
         app.notices.extend(lowered_priority(view, &app.spec));
         app.notices.extend(stop_grace_needs_restart(view, &app.spec));
         app.notices.extend(super::ports::blocking_notice(view, &app.spec));
@@ -199,7 +184,7 @@ fn release(
         app.notices.extend(signals::missing_reader(view, &app.spec));
     }
     let new_volumes = provide_volumes(view, &mut admitted)?;
-    model.check_apps(&apps, &new_volumes, &removed, view.feature_level() >= feature_level::OPERATIONS)?;
+    model.check_apps(&apps, &new_volumes, &removed)?;
     let unchanged = match &apps[..] {
         [only] => model.app_named(&only.spec).map(|app| Outcome::App {
             app: app.id,
@@ -212,7 +197,7 @@ fn release(
     let pruned = removed.iter().filter_map(|id| model.apps.get(id)).cloned().collect();
     let action = match apps.is_empty() && removed.is_empty() {
         true => AdmittedAction::Answer(unchanged.unwrap_or(Outcome::Apps { changed: Vec::new() })),
-        false => AdmittedAction::Propose(changes(view, apps, new_volumes, removed, fingerprint)),
+        false => AdmittedAction::Propose(vec![Change::ApplyApps { apps, new_volumes, removed, fingerprint }]),
     };
     Ok(AdmittedRequest { apps: admitted, pruned, ..action.into() })
 }
@@ -222,11 +207,6 @@ fn provide_volumes(view: &ClusterView<'_>, apps: &mut [AdmittedApp]) -> Result<B
     let mut planner = VolumePlanner::new(*view);
     for group in volume_groups::of_changed(apps) {
         let specs: Vec<&AppSpec> = group.iter().map(|index| &apps[*index].spec).collect();
-        let has_other_user = |key: String| view.volume_users(&key).any(|user| user.current.spec.name != specs[0].name);
-        let shares = specs.len() > 1 || volume_keys(specs[0]).any(has_other_user);
-        if shares && specs[0].mounts.volumes.iter().any(|mount| mount.shared) {
-            require_feature_level(view, feature_level::PROJECTS)?;
-        }
         let provided = planner.provide(&volume_groups::as_one_app(view, &specs));
         let notices = provided.map_err(|refusal| refusal.of_app(specs[0], apps.len()))?;
         apps[group[0]].notices.splice(..0, notices);
@@ -250,77 +230,13 @@ fn stop_grace_needs_restart(view: &ClusterView<'_>, spec: &AppSpec) -> Option<St
     })
 }
 
-fn check_policy_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
-    let newest = spec
-        .field_of_rollouts_level()
-        .map(|field| (field, feature_level::ROLLOUTS))
-        .or(spec.field_of_observability_level().map(|field| (field, feature_level::OBSERVABILITY)))
-        .or(spec.field_of_projects_level().map(|field| (field, feature_level::PROJECTS)))
-        .or(spec.field_of_elasticity_level().map(|field| (field, feature_level::ELASTICITY)))
-        .or(spec.standby().map(|_| ("policy.standby", feature_level::STANDBY)));
-    if let Some((field, level)) = newest.filter(|(_, level)| view.feature_level() < *level) {
-        let advice = "upgrade all controllers, and start them without --feature-level (`bellows member ls`)";
-        return Err(Refusal::BadSpec(format!("spec.{field}: it needs feature level {level}; {advice}")));
-    }
-    if spec.needs_auto_defaults_level() && view.feature_level() < feature_level::AUTO_DEFAULTS {
-        let advice =
-            "set a time, or upgrade all controllers and start them without --feature-level (`bellows member ls`)";
-        return Err(Refusal::BadSpec(format!("spec.policy.idle_grace: `auto` needs feature level 4; {advice}")));
-    }
-    Ok(())
-}
-
-/// A changed policy has no trial, so the app would lose the nodes with an earlier agent at once. A new app needs one upgraded agent.
-fn check_agents_have_standby(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
-    let known = view.model.app_named(spec);
-    if spec.standby().is_none() || known.is_some_and(|app| app.current.spec.standby().is_some()) {
-        return Ok(());
-    }
-    let connected = || view.state.nodes().filter(|(_, status)| status.live_session().is_some());
-    let has_node = known.is_none() && connected().any(|(_, status)| status.facts.has(STANDBY));
-    let old = connected().find(|(_, status)| !status.facts.has(STANDBY));
-    let Some((node, _)) = old.filter(|_| !has_node) else { return Ok(()) };
-    Err(Refusal::BadSpec(format!(
-        "spec.policy.standby: the agent of node {} is too old for it; upgrade all agents first (`bellows nodes`)",
-        view.node_name(node)
-    )))
-}
-
 fn earlier_outcome(ctx: &AdmissionContext<'_>, apps: &[AppDeclaration], fingerprint: u64) -> Option<Outcome> {
     let reply = ctx.view.model.reply_to(ctx.key)?;
     let is_same = match &reply.change {
         Change::ApplyApps { fingerprint: first, .. } => *first == fingerprint,
-        Change::ApplyApp { spec, expected, .. } => {
-            apps.iter().any(|app| app.spec == *spec && app.expected == *expected)
-        }
-        _ => false,
+        other => apps.iter().any(|app| migrate::has_declared(other, &app.spec.name)),
     };
     Some(if is_same { reply.outcome.clone() } else { Outcome::Refused(Refusal::KeyReused { key: ctx.key.to_owned() }) })
-}
-
-/// Uses the entries of earlier releases where they are enough, and where the feature level allows no others.
-fn changes(
-    view: &ClusterView<'_>,
-    apps: Vec<AppDeclaration>,
-    new_volumes: BTreeMap<String, NodeId>,
-    removed: BTreeSet<AppId>,
-    fingerprint: u64,
-) -> Vec<Change> {
-    let has_level = view.feature_level() >= feature_level::OPERATIONS;
-    let (without_id, new_volumes): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        new_volumes.into_iter().partition(|(_, node)| !has_level || view.state.volumes.disk(*node).is_none());
-    let volumes: BTreeMap<_, _> = without_id
-        .into_iter()
-        .map(|(key, node)| (key, Some(VolumeRecord { node, ..VolumeRecord::default() })))
-        .collect();
-    let description = format!("volume {} declared", volumes.keys().cloned().collect::<Vec<_>>().join(" and "));
-    let first = (!volumes.is_empty()).then_some(Change::SetVolumes { volumes, description });
-    let is_plain = matches!(&apps[..], [only] if only.spec.mounts == Default::default() && !only.spec.has_route_certificates() && only.spec.metrics().is_empty());
-    let starts = apps.iter().any(|app| view.model.app_named(&app.spec).is_some_and(|known| known.runs.is_stopped));
-    match (has_level && !is_plain) || !removed.is_empty() || starts {
-        true => first.into_iter().chain([Change::ApplyApps { apps, new_volumes, removed, fingerprint }]).collect(),
-        false => first.into_iter().chain(apps.into_iter().map(Change::from)).collect(),
-    }
 }
 
 fn lowered_priority(view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
@@ -338,27 +254,4 @@ fn frozen_with_volume(spec: &AppSpec) -> Option<String> {
         use `standby_mode: running` for a program that saves on a timer, such as Redis";
     let is_frozen = spec.standby().is_some_and(|policy| policy.mode == StandbyMode::Frozen);
     (is_frozen && !spec.mounts.volumes.is_empty()).then(|| text.to_owned())
-}
-
-/// Placement does not avoid an agent that would ignore these fields. For routes it cannot, because every ingress applies them.
-fn ignored_fields(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
-    let notice = |(capability, fields): (&str, &str)| {
-        spec.required_capabilities().find(|name| *name == capability)?;
-        let (node, _) = view.state.nodes().find(|(_, status)| status.ever_heard && !status.facts.has(capability))?;
-        let node = view.node_name(node);
-        Some(format!("the agent of {node} is too old for {fields}, and ignores them; upgrade it"))
-    };
-    [
-        (ROUTE_TIMEOUTS, "the timeouts of routes"),
-        (ROUTE_CERTIFICATES, "the certificates of routes"),
-        (NO_WAKE, "the `no_wake` of routes"),
-        (LOOPBACK_ROUTES, "the loopback ports of routes"),
-        (CANARIES, "the shares of `canary`"),
-        (STICKY, "sticky sessions"),
-        (APP_LOGS, "the fields of `logs`"),
-        (REPLICA_PORTS, "the fields of `prometheus`"),
-    ]
-    .into_iter()
-    .filter_map(notice)
-    .collect()
 }

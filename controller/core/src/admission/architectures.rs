@@ -1,27 +1,9 @@
 //! Checks the architectures of an image against those of the cluster.
 
-use bellows_types::{AppSpec, Architecture, ImageManifests, feature_level};
+use bellows_types::{AppSpec, Architecture};
 
-use super::require_feature_level;
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
-
-/// Returns the manifests that all controllers can store.
-///
-/// Most images of registries have arm64 too, and must stay usable during an upgrade. With `may_drop`, they keep only amd64 then.
-pub(super) fn storable(
-    view: &ClusterView<'_>,
-    manifests: ImageManifests,
-    may_drop: bool,
-) -> Result<ImageManifests, Refusal> {
-    match require_feature_level(view, feature_level::ROLLOUTS) {
-        Ok(()) => Ok(manifests),
-        Err(_) if manifests.is_only_amd64() || (may_drop && manifests.has(Architecture::Amd64)) => {
-            Ok(ImageManifests::default())
-        }
-        Err(refusal) => Err(Refusal::Conflict(format!("the image is for arm64: {refusal}"))),
-    }
-}
 
 /// Returns a notice if no node or pool can run the app's image, because such a node may still join.
 ///

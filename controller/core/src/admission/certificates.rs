@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use bellows_types::AppSpec;
 use bellows_types::app::Route;
-use bellows_types::feature_level;
 
-use super::{AdmittedAction, AdmittedRequest, require_feature_level};
+use super::{AdmittedAction, AdmittedRequest};
 use crate::context::ClusterView;
 use crate::model::acme::{AcmeChange, AcmeSettings};
 use crate::model::command::{Change, Outcome, Refusal};
@@ -50,15 +49,6 @@ pub(super) fn check_secret(view: &ClusterView<'_>, key: &str, reading: &Certific
     Ok(())
 }
 
-pub(super) fn check_feature_level(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
-    match spec.traffic.routes.iter().position(|route| route.certificate.is_some()) {
-        Some(index) if view.feature_level() < feature_level::CERTIFICATES => Err(Refusal::BadSpec(format!(
-            "spec.routes[{index}].tls: `auto` and `secret` need feature level 5; upgrade all controllers, and start them without --feature-level (`bellows member ls`)"
-        ))),
-        _ => Ok(()),
-    }
-}
-
 pub(super) fn update_settings(
     view: &ClusterView<'_>,
     add: AcmeSettings,
@@ -68,6 +58,5 @@ pub(super) fn update_settings(
     if settings == view.model.acme.settings {
         return Ok(AdmittedAction::Answer(Outcome::Done).into());
     }
-    require_feature_level(view, feature_level::CERTIFICATES)
-        .map(|()| Change::Acme(AcmeChange::Settings(settings)).into())
+    Ok(Change::Acme(AcmeChange::Settings(settings)).into())
 }

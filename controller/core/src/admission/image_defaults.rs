@@ -1,13 +1,10 @@
 //! Completes a service from its image, as Docker does: `HEALTHCHECK`, `EXPOSE` and `VOLUME`.
-//!
-//! None of this replaces a replica by itself. A service that was deployed without it keeps its spec until its program changes.
 
 use bellows_types::app::docker::MAX_LISTED_PORTS;
 use bellows_types::app::mounts::{VolumeMount, is_within};
 use bellows_types::app::{CheckAction, HealthCheck, ReplicaLimits, Scale};
-use bellows_types::capability::LIKE_DOCKER;
 use bellows_types::shell::shell_word;
-use bellows_types::{AppSpec, Millis, feature_level};
+use bellows_types::{AppSpec, Millis};
 
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
@@ -26,48 +23,14 @@ const MAX_NOTICES: usize = 8;
 
 /// Returns notices for the operator.
 pub(super) fn complete(view: &ClusterView<'_>, spec: &mut AppSpec, image: &ImageFacts) -> Result<Vec<String>, Refusal> {
-    let app = view.model.app_named(spec);
-    let rules = spec.like_docker.take();
-    // An operator who has filled one of the volumes wants the change.
-    let is_filled = unmounted(spec, image).flat_map(|folder| &folder.volume).any(|volume| exists(view, spec, volume));
-    let is_deployed_without =
-        !is_filled && app.is_some_and(|app| app.active_specs().any(|stored| stored.runs_same(spec)));
-    let mut notices = Vec::new();
-    if !is_deployed_without {
-        spec.like_docker = rules;
-        notices.extend(drop_unsupported_rules(view, app, spec));
-        follow_docker(spec, image);
-        add_volumes(view, app, spec, image)?;
-    }
+    follow_docker(spec, image);
+    add_volumes(view, view.model.app_named(spec), spec, image)?;
 
     let lost = unmounted(spec, image).filter(|_| spec.job().is_none()).take(MAX_NOTICES);
-    notices.extend(lost.map(|folder| match &folder.volume {
-        Some(volume) => format!(
-            "the image keeps data in {:?}, which has no volume yet and is lost with the replica. {}",
-            folder.path,
-            saving_advice(spec, volume)
-        ),
-        None => {
-            format!("the image keeps data in {:?}, which is lost with each replica: add it to `volumes`", folder.path)
-        }
-    }));
-    Ok(notices)
-}
-
-/// A Compose file that worked before an upgrade must also work in the middle of it.
-fn drop_unsupported_rules(view: &ClusterView<'_>, app: Option<&App>, spec: &mut AppSpec) -> Option<String> {
-    if spec.like_docker.is_none() || app.is_some_and(|app| app.current.spec.like_docker.is_some()) {
-        return None;
-    }
-    let mut nodes = view.state.nodes().filter(|(_, status)| status.live_session().is_some());
-    if view.feature_level() >= feature_level::ROLLOUTS && nodes.all(|(_, status)| status.facts.has(LIKE_DOCKER)) {
-        return None;
-    }
-    spec.like_docker = None;
-    Some(
-        "it follows Docker in health checks, ports and restarts only when it is changed after the cluster's upgrade"
-            .to_owned(),
-    )
+    let notice = |folder: &DataFolder| {
+        format!("the image keeps data in {:?}, which is lost with each replica: add it to `volumes`", folder.path)
+    };
+    Ok(lost.map(notice).collect())
 }
 
 fn follow_docker(spec: &mut AppSpec, image: &ImageFacts) {
@@ -138,7 +101,7 @@ fn add_volumes(
     Ok(())
 }
 
-/// Refuses to end a single replica that was deployed without a volume for its data. Docker would keep the files.
+/// Refuses to end a single replica that has no volume for its data. Docker would keep the files.
 pub fn check_unsaved_files(view: &ClusterView<'_>, app: &App, image: &ImageFacts) -> Result<(), Refusal> {
     let spec = &app.serving().spec;
     let is_single = spec.scale == Scale::Fixed { replicas: 1 } && !app.runs.stays_stopped();

@@ -20,9 +20,9 @@ mod secrets;
 mod signals;
 mod stranded_volumes;
 pub mod transfers;
+mod upgrade;
 mod volume_groups;
 
-use bellows_types::feature_level;
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
 use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
 
@@ -65,7 +65,7 @@ pub struct AdmittedRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdmittedAction {
-    /// The last change answers the request. There are several only below feature level `OPERATIONS`.
+    /// The last change answers the request.
     Propose(Vec<Change>),
     /// Nothing has to be written.
     Answer(Outcome),
@@ -136,13 +136,13 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         Request::Join { name, machine, labels } => Change::JoinNode { name, machine, labels }.into(),
         Request::ChooseRange(range) => Change::ChooseRange(range).into(),
         Request::RegisterImage { name, digest, manifests, size, source } => {
-            let manifests = architectures::storable(view, manifests, !source.is_empty())?;
             Change::RegisterImage { name, digest, manifests, size, source }.into()
         }
         Request::RemoveImage { name } => Change::RemoveImage { name }.into(),
         Request::SetRegistry { host, settings } => Change::SetRegistry { host, settings }.into(),
         Request::CreateToken { hash, expires } => Change::CreateToken { hash, expires }.into(),
         Request::SetGroup { group, description } => Change::SetGroup { group, description }.into(),
+        Request::RaiseFeatureLevel { offered } => upgrade::raise_level(view, offered).into(),
         Request::SetRebalancing(is_on) => Change::SetRebalancing(is_on).into(),
         Request::ResumePools => crate::pools::resume(view).into(),
         Request::Resume => Change::Resume.into(),
@@ -185,15 +185,6 @@ fn restart_replica(view: &ClusterView<'_>, id: bellows_types::ReplicaId) -> Resu
 fn check_changes(view: &ClusterView<'_>, action: &AdmittedAction) -> Result<(), Refusal> {
     let AdmittedAction::Propose(changes) = action else { return Ok(()) };
     changes.iter().try_for_each(|change| {
-        if change.needs_operations_level() {
-            require_feature_level(view, feature_level::OPERATIONS)?;
-        }
-        if change.needs_elasticity_level() {
-            require_feature_level(view, feature_level::ELASTICITY)?;
-        }
-        if matches!(change, Change::RecordBackup { .. }) {
-            require_feature_level(view, feature_level::ROLLOUTS)?;
-        }
         view.model.check_quotas(change, view.now, &|app| memory_in_use(view, app))?;
         match change {
             Change::StartOperation(start) => view.model.check_operation_start(start).map(drop),
@@ -202,23 +193,14 @@ fn check_changes(view: &ClusterView<'_>, action: &AdmittedAction) -> Result<(), 
     })
 }
 
-fn require_feature_level(view: &ClusterView<'_>, level: u32) -> Result<(), Refusal> {
-    match view.feature_level() < level {
-        true => Err(Refusal::Conflict(format!(
-            "this needs feature level {level}; upgrade all controllers, and start them without --feature-level (`bellows member ls`)"
-        ))),
-        false => Ok(()),
-    }
-}
-
 /// Answers a repeated request whose first attempt has changed the state so that it would now be refused, or would do something else.
 fn earlier_outcome(ctx: &AdmissionContext<'_>, request: &Request) -> Option<Outcome> {
     let reply = ctx.view.model.reply_to(ctx.key)?;
     let is_same = match (request, &reply.change) {
-        (Request::Revise { name, .. }, Change::ApplyApp { spec, .. }) => spec.name == *name,
         (Request::Revise { tenant, name, roll_back_to }, Change::ApplyApps { fingerprint, .. }) => {
             *fingerprint == apps::revise_fingerprint(tenant, name, *roll_back_to)
         }
+        (Request::Revise { name, .. }, first) => crate::model::migrate::has_declared(first, name),
         (_, Change::StartOperation(start)) => has_started(ctx.view.model, request, &start.work),
         (Request::StartRun(request), Change::Run(first)) => runs::is_repeated(ctx.view.model, request, first),
         (Request::Scale { tenant, name, replicas, expected }, first) => {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bellows_types::app::Scale;
-use bellows_types::capability::MOUNTS;
 use bellows_types::report::StandbyState;
 use bellows_types::{AppSpec, Bytes, NodeId, Resources};
 
@@ -89,20 +88,14 @@ impl<'a> VolumePlanner<'a> {
         let view = self.view;
         let taken = |node: &NodeId| self.reserved.get(node).map(|taken| taken.cpu).unwrap_or_default();
         let mut ranked: Vec<_> = view.state.nodes().map(|(node, status)| (taken(&node), status.load(), node)).collect();
-        // Agents that know generations come first, so that new volumes get ids. A volume would keep a pool from deleting its server.
+        // A volume would keep a pool from deleting its server.
         let declared = match &spec.scale {
             Scale::Fixed { replicas } => *replicas,
             Scale::Auto(policy) => policy.min,
         };
         let lacks_room = |node, replicas: u32| !spec.resources.times(replicas).fits(&usable_room(&view, node, spec));
         ranked.sort_by_cached_key(|rank| {
-            (
-                view.state.volumes.disk(rank.2).is_none(),
-                lacks_room(rank.2, 1),
-                lacks_room(rank.2, declared),
-                view.model.pool_server_of(rank.2).is_some(),
-                *rank,
-            )
+            (lacks_room(rank.2, 1), lacks_room(rank.2, declared), view.model.pool_server_of(rank.2).is_some(), *rank)
         });
         let mut problems = Vec::new();
         for (.., node) in ranked {
@@ -123,16 +116,15 @@ impl<'a> VolumePlanner<'a> {
 
     pub(super) fn take_node(&mut self, node: NodeId, spec: &AppSpec, bytes: Bytes) -> Result<(), String> {
         let name = self.view.node_name(node);
-        let status = self.view.state.node(node).ok_or_else(|| format!("{name} was removed"))?;
+        self.view.state.node(node).ok_or_else(|| format!("{name} was removed"))?;
         let reserved = self.reserved.get(&node).copied().unwrap_or_default();
         let problem = match unsuitable(&self.view, node, spec) {
             Some(Filter::Cordoned | Filter::Draining) => format!("takes no new replicas (`bellows uncordon {name}`)"),
             Some(Filter::DiskFull) => "has a full disk; free space there".to_owned(),
             Some(Filter::NotUp) => "is not connected".to_owned(),
             Some(Filter::Architecture(architecture)) => format!("is {architecture}, which image {} lacks", spec.image),
-            Some(Filter::OldAgent) => "has an agent that is too old; upgrade it".to_owned(),
+            Some(Filter::OutdatedAgent) => "has an outdated agent; upgrade this node".to_owned(),
             Some(_) => "does not meet the app's `constraints`".to_owned(),
-            None if !status.facts.has(MOUNTS) => "has an agent that is too old; upgrade it".to_owned(),
             None if !has_room(&self.view, node, spec, reserved) => describe_lack(&self.view, node, spec),
             None => {
                 self.take_room(node, bytes)?;

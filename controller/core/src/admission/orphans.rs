@@ -21,7 +21,7 @@ pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<A
     let (view, id) = (&ctx.view, &orphan.id);
     match orphan.subject {
         OrphanSubject::Replicas { spec: None, .. } => Err(Refusal::Conflict(format!(
-            "the agent that runs {id} is too old to send its spec; upgrade it, or run `bellows orphan rm {id}` and apply the app's file"
+            "the agent that runs {id} has not sent its spec; run `bellows orphan rm {id}` and apply the app's file"
         ))),
         OrphanSubject::Replicas { spec: Some(spec), .. } if spec.run_options().is_some() => {
             Err(Refusal::Conflict(format!(
@@ -166,8 +166,7 @@ fn require_other_data(view: &ClusterView<'_>, key: &str, id: &str) -> Result<(),
         .volumes
         .active_files(key)
         .any(|(node, file)| view.is_connected(node) && file.label.generation >= record.generation);
-    let is_unreported = view.is_connected(record.node) && view.state.volumes.disk(record.node).is_none();
-    match has_data || is_unreported {
+    match has_data {
         true => Ok(()),
         false => Err(Refusal::Conflict(format!(
             "the data of volume {key} on {} is out of reach, so this may be the only data. Wait for that node, run `bellows orphan adopt {id}`, or restore or remove the volume first",

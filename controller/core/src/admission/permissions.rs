@@ -107,6 +107,7 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
         | Request::CreateToken { .. }
         | Request::Resume
         | Request::ChooseRange(_)
+        | Request::RaiseFeatureLevel { .. }
         | Request::SetRegistry { .. }
         | Request::SetGroup { .. }
         | Request::UpdateAcmeSettings { .. }

@@ -1,11 +1,10 @@
 //! Admits the runs that operators start and stop.
 
 use bellows_types::app::{RunOptions, Scale};
-use bellows_types::feature_level;
 use bellows_types::{AppId, AppSpec, ExitStatus};
 
 use super::apps::check_permitted;
-use super::{AdmissionContext, AdmittedAction, AdmittedRequest, require_feature_level};
+use super::{AdmissionContext, AdmittedAction, AdmittedRequest};
 use crate::model::checks::check_fields;
 use crate::model::command::{Change, Outcome, Refusal};
 use crate::model::runs::{RunChange, RunOutcome, RunResult, RunStep, RunTrigger};
@@ -16,7 +15,6 @@ use crate::request::{ImageFacts, RunRequest};
 /// Uses the newest revision and waits for no dependency, so that an operator can repair what a release is waiting for.
 pub(super) fn start(ctx: &AdmissionContext<'_>, request: &RunRequest) -> Result<AdmittedRequest, Refusal> {
     let view = &ctx.view;
-    require_feature_level(view, feature_level::PROJECTS)?;
     let app = view.model.find_app(&request.tenant, &request.name)?;
     if !has_program(request) && app.current.spec.job().is_none() {
         let name = &request.name;
@@ -122,7 +120,6 @@ pub(super) fn set_stopped(
     is_stopped: bool,
     image: &ImageFacts,
 ) -> Result<AdmittedRequest, Refusal> {
-    require_feature_level(&ctx.view, feature_level::ROLLOUTS)?;
     let app = ctx.view.model.find_app(tenant, name)?;
     if is_stopped {
         super::check_unsaved_files(&ctx.view, app, image)?;

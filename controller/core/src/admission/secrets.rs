@@ -1,8 +1,6 @@
 //! Admits changes of secrets. The caller has sealed the value, so the core never sees it.
 
-use bellows_types::feature_level;
-
-use super::{AdmittedAction, AdmittedRequest, require_feature_level, start};
+use super::{AdmittedAction, AdmittedRequest, start};
 use crate::context::ClusterView;
 use crate::model::command::{Change, OperationStart, Outcome, Refusal};
 use crate::model::operations::Work;
@@ -21,14 +19,10 @@ pub(super) fn set(
     if let Some(app) = view.model.secret_users(&key).find(wants_variable).filter(|_| !fits_variable) {
         return Err(not_a_variable("value", name, &app.current.spec.name));
     }
-    require_feature_level(view, feature_level::MOUNTS)?;
     if value.is_none() && view.model.apps_behind_secret(&key).next().is_none() {
         return Ok(AdmittedAction::Answer(Outcome::Done).into());
     }
-    let has_users = view.model.secret_users(&key).next().is_some();
-    // Below level 3 there are no operations. The leader that commits the version releases it, so the same value is stored again.
-    if view.feature_level() < feature_level::OPERATIONS || !has_users {
-        let value = value.or_else(|| view.model.newest_secret(&key).map(|newest| newest.value.clone()));
+    if value.is_some() && view.model.secret_users(&key).next().is_none() {
         return Ok(Change::SetSecret { key, value }.into());
     }
     let with = value.map(|value| Change::SetSecret { key: key.clone(), value: Some(value) });
@@ -36,12 +30,7 @@ pub(super) fn set(
 }
 
 pub(super) fn remove(view: &ClusterView<'_>, key: String) -> Result<Change, Refusal> {
-    view.model.check_secret_removal(&key)?;
-    Ok(if view.feature_level() >= feature_level::OPERATIONS {
-        Change::RemoveSecret { key }
-    } else {
-        Change::SetSecret { key, value: None }
-    })
+    view.model.check_secret_removal(&key).map(|()| Change::RemoveSecret { key })
 }
 
 pub(super) fn not_a_variable(field: &str, secret: &str, app: &str) -> Refusal {

@@ -35,8 +35,6 @@ pub(super) fn check(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusa
 pub(super) fn missing_reader(view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
     let is_read = spec.metrics().iter().any(|metric| !metric.is_pushed());
     let mut heard = view.state.nodes().filter(|(_, status)| status.ever_heard).peekable();
-    (is_read
-        && heard.peek().is_some()
-        && !heard.any(|(_, status)| spec.reader_capabilities().all(|name| status.facts.has(name))))
-    .then(|| "no agent can read its metrics; upgrade the agents, and run them with an ingress".to_owned())
+    (is_read && heard.peek().is_some() && !heard.any(|(_, status)| status.facts.has_ingress))
+        .then(|| "no agent can read its metrics; run an agent with an ingress".to_owned())
 }

@@ -5,15 +5,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::feature_level;
 use bellows_types::{AppId, Bytes, NodeId, Resources};
 
 use super::nodes_for_volumes::VolumePlanner;
-use super::require_feature_level;
-use super::transfers::{check_replaceable, require_generations, transfer, with_others_of_app};
+use super::transfers::{check_replaceable, require_session, transfer, with_others_of_app};
 use crate::context::ClusterView;
 use crate::model::App;
-use crate::model::command::{Change, NodeState, OperationStart, Refusal};
+use crate::model::command::{Change, OperationStart, Refusal};
 use crate::model::operations::TransferSource;
 use crate::model::volumes::{VolumeRecord, restore_command};
 
@@ -50,7 +48,6 @@ pub(super) fn plan_stranded(
     size: Bytes,
     upload: u64,
 ) -> Result<OperationStart, Refusal> {
-    require_feature_level(view, feature_level::ROLLOUTS)?;
     let own = view.model.volumes.get(key).ok_or_else(|| Refusal::unknown_volume(key))?;
     let refuse = |problem| Refusal::Conflict(format!("volume {key} cannot be restored: {problem}"));
     if !view.model.is_stranded(own) {
@@ -71,7 +68,7 @@ pub(super) fn plan_stranded(
     };
 
     let size = size.max(own.size);
-    require_generations(view, to).and_then(|()| VolumePlanner::new(*view).take_room(to, size)).map_err(refuse)?;
+    require_session(view, to).and_then(|()| VolumePlanner::new(*view).take_room(to, size)).map_err(refuse)?;
     let next = VolumeRecord { id: own.id, node: to, size, ..VolumeRecord::default() };
     let start = transfer(view, TransferSource::Upload(upload), to, [(key.to_owned(), next)].into());
     // The warning would say that the old node is unreachable, which its removal has settled.
@@ -89,9 +86,9 @@ fn choose_successors(view: &ClusterView<'_>) -> Result<BTreeMap<NodeId, NodeId>,
     if let Some(node) = model.nodes.values().find(|node| !view.is_gone(node.id) && !view.is_connected(node.id)) {
         return Err(format!("{} is not connected yet; retry in a few seconds", node.name));
     }
-    let active = model.nodes.values().filter(|node| node.state == NodeState::Active).map(|node| node.id);
+    let active = model.nodes.keys().copied().filter(|node| view.is_schedulable(*node));
     let mut predecessors: BTreeMap<NodeId, usize> =
-        active.filter(|node| require_generations(view, *node).is_ok()).map(|node| (node, 0)).collect();
+        active.filter(|node| require_session(view, *node).is_ok()).map(|node| (node, 0)).collect();
 
     // Earlier choices stay, and the largest group chooses next.
     let mut groups: Vec<_> = stranded_groups(view).into_iter().collect();

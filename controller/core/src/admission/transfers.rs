@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::feature_level;
 use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, Bytes, Millis, NodeId, Resources, Timestamp};
 
 use super::nodes_for_volumes::{VolumePlanner, has_room};
 use super::volume_groups::{apps_around, as_one_app};
-use super::{OPERATION_TIME, require_feature_level, start};
+use super::{OPERATION_TIME, start};
 use crate::context::ClusterView;
 use crate::model::command::{Change, NodeState, OperationStart, Refusal};
 use crate::model::operations::{Transfer, TransferSource, Work};
@@ -21,7 +20,6 @@ const BYTES_PER_MILLISECOND: u64 = 1_024;
 
 /// Moves a volume with the others of its apps. Returns `None` if all of them are on the requested node.
 pub fn plan_move(view: &ClusterView<'_>, key: &str, node: Option<NodeId>) -> Result<Option<OperationStart>, Refusal> {
-    require_feature_level(view, feature_level::OPERATIONS)?;
     let own = view.model.volumes.get(key).ok_or_else(|| Refusal::unknown_volume(key))?;
     let all = with_others_of_app(view, key);
     let moved: BTreeMap<_, _> = all
@@ -39,7 +37,7 @@ pub fn plan_move(view: &ClusterView<'_>, key: &str, node: Option<NodeId>) -> Res
     let to = match node {
         // The app is bound to that node already.
         Some(node) if is_taken(node) => {
-            require_generations(view, node).and_then(|()| planner.take_room(node, bytes)).map(|()| node)
+            require_session(view, node).and_then(|()| planner.take_room(node, bytes)).map(|()| node)
         }
         _ => choose_target(view, key, bytes, node, |node| {
             is_taken(node).then(|| format!("{} has it now", view.node_name(node)))
@@ -62,7 +60,6 @@ pub(super) fn plan_restore(
     size: Bytes,
     upload: u64,
 ) -> Result<OperationStart, Refusal> {
-    require_feature_level(view, feature_level::OPERATIONS)?;
     check_replaceable(view, key)?;
     let own = view.model.volumes.get(key).copied().unwrap_or_default();
     let size = size.max(own.size);
@@ -77,9 +74,9 @@ pub(super) fn plan_restore(
         Some(home) if !view.is_connected(home) => {
             Err(format!("{} is silent, but not lost yet; retry in a few seconds", view.node_name(home)))
         }
-        Some(home) => require_generations(view, home)
-            .and_then(|()| VolumePlanner::new(*view).take_room(home, size))
-            .map(|()| home),
+        Some(home) => {
+            require_session(view, home).and_then(|()| VolumePlanner::new(*view).take_room(home, size)).map(|()| home)
+        }
         None => choose_target(view, key, size, node, |_| None),
     };
     let to = to.map_err(refuse)?;
@@ -146,7 +143,6 @@ fn check_room_for_running_app(view: &ClusterView<'_>, key: &str, node: NodeId) -
 }
 
 pub(super) fn drain(view: &ClusterView<'_>, node: NodeId, deadline: Timestamp) -> Result<OperationStart, Refusal> {
-    require_feature_level(view, feature_level::OPERATIONS)?;
     let files = view
         .state
         .volumes
@@ -179,10 +175,7 @@ pub(super) fn remove(view: &ClusterView<'_>, key: String) -> Result<Change, Refu
         require_connected(view, record.node)?;
         require_unused(view, &key, record.node)?;
     }
-    Ok(match view.feature_level() {
-        feature_level::OPERATIONS.. => Change::RemoveVolume { key },
-        _ => Change::SetVolumes { description: format!("volume {key} removed"), volumes: [(key, None)].into() },
-    })
+    Ok(Change::RemoveVolume { key })
 }
 
 pub(super) fn require_connected(view: &ClusterView<'_>, node: NodeId) -> Result<(), Refusal> {
@@ -247,20 +240,13 @@ fn choose_target(
     let spec = &*as_one_app(view, &specs);
     let mut planner = VolumePlanner::new(*view);
     match requested {
-        Some(node) => {
-            require_generations(view, node).and_then(|()| planner.take_node(node, spec, bytes)).map(|()| node)
-        }
-        None => planner.choose(spec, bytes, |node| veto(node).or_else(|| require_generations(view, node).err())),
+        Some(node) => require_session(view, node).and_then(|()| planner.take_node(node, spec, bytes)).map(|()| node),
+        None => planner.choose(spec, bytes, |node| veto(node).or_else(|| require_session(view, node).err())),
     }
 }
 
-pub(super) fn require_generations(view: &ClusterView<'_>, node: NodeId) -> Result<(), String> {
-    let name = view.node_name(node);
-    match (view.is_connected(node), view.state.volumes.disk(node)) {
-        (false, _) => Err(format!("{name} is not connected")),
-        (true, None) => Err(format!("the agent of {name} is too old to move and restore volumes safely; upgrade it")),
-        (true, Some(_)) => Ok(()),
-    }
+pub(super) fn require_session(view: &ClusterView<'_>, node: NodeId) -> Result<(), String> {
+    view.is_connected(node).then_some(()).ok_or_else(|| format!("{} is not connected", view.node_name(node)))
 }
 
 fn check_source(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Result<(), Refusal> {
@@ -268,7 +254,7 @@ fn check_source(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Res
     if let Some(problem) = view.lost_data(key, record).or_else(|| view.awaited_holder(key, record)) {
         return Err(Refusal::Conflict(problem));
     }
-    let problem = match require_generations(view, record.node) {
+    let problem = match require_session(view, record.node) {
         Err(problem) if view.is_gone(record.node) => {
             format!("{problem}. If it is gone, run {}", restore_command(key))
         }

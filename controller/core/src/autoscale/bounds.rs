@@ -80,7 +80,7 @@ impl ActiveBounds {
     }
 
     fn advance_windows(&mut self, now: Timestamp, schedule: &[ScheduleWindow], lead: Millis) {
-        // Only an earlier version that has become the leader can fail to parse an admitted window.
+        // Admission has parsed each window, but another version may have done that.
         let status_of = |window: &ScheduleWindow| WindowStatus {
             window: window.clone(),
             phase: window.phase(now).unwrap_or(WindowPhase::Closed { until: Timestamp(u64::MAX) }),

@@ -15,7 +15,8 @@ use crate::state::scaling::{DemandReading, PolicyResult, ScalingState};
 
 /// Shorter failures are usual while a source is released, or a new leader looks for a reader.
 const TROUBLE_AFTER: Millis = Millis(10_000);
-const NO_READER: &str = "no agent can read it; that needs a connected agent of this version with an ingress, on a node that meets the app's constraints";
+const NO_READER: &str =
+    "no agent can read it; that needs a connected agent with an ingress, on a node that meets the app's constraints";
 
 /// Why there is no value, and since when.
 type Absence = (MissingValue, Timestamp);

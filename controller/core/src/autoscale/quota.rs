@@ -23,10 +23,10 @@ fn limits_of<'a>(view: &ClusterView<'a>, declared: &App) -> Option<&'a QuotaLimi
     view.model.access.quotas.get(&declared.current.spec.tenant)
 }
 
-/// Returns the memory that each replica of an app needs now, if its tenant's quota counts that. Earlier peaks do not
+/// Returns the memory that each replica of an app needs now, if its tenant has a quota. Earlier peaks do not
 /// count, so an app that has shrunk or has no replica keeps no other from starting.
 pub fn memory_in_use(view: &ClusterView<'_>, declared: &App) -> Bytes {
-    let is_counted = limits_of(view, declared).is_some_and(|limits| limits.counts_use);
+    let is_counted = limits_of(view, declared).is_some();
     view.state.apps.get(&declared.id).filter(|_| is_counted).map_or(Bytes(0), |status| status.memory.present)
 }
 
@@ -39,8 +39,7 @@ pub fn note_present_use(ctx: &mut LeaderContext<'_>, app: AppId) {
     }
     let present = Bytes(needed.0 - needed.0 % QUOTA_STEP);
     let has_changed = std::mem::replace(&mut status.memory.present, present) != present;
-    if has_changed && ctx.model.access.quotas.get(&status.tenant).is_some_and(|limits| limits.usable_memory().is_some())
-    {
+    if has_changed && ctx.model.access.quotas.get(&status.tenant).is_some_and(|limits| limits.memory.is_some()) {
         ctx.state.to_plan.insert(app);
     }
 }

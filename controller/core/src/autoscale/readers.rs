@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::MetricPolicy;
-use bellows_types::capability::METRICS;
 use bellows_types::metric_reading::MetricReading;
 use bellows_types::{AppId, Millis, NodeId, SessionId};
 
@@ -53,7 +52,6 @@ fn reassign(ctx: &mut LeaderContext<'_>, app: AppId, order: &mut Option<ReaderOr
     let chosen = wanted.as_ref().and_then(|(declared, _)| match &earlier {
         Some(reader)
             if is_working(&view, reader)
-                && understands(&view, declared, reader.node)
                 && (is_suited(&view, declared, reader.node) || waits_for_pool(&view, declared)) =>
         {
             Some((reader.node, reader.session))
@@ -114,13 +112,6 @@ fn is_working(view: &ClusterView<'_>, reader: &AssignedReader) -> bool {
         && failing_since.is_none_or(|since| view.now < since.max(reader.since) + TRY_OTHER_NODE_AFTER)
 }
 
-/// An earlier agent would drop the fields that it does not know, and read another value.
-fn understands(view: &ClusterView<'_>, declared: &App, node: NodeId) -> bool {
-    view.state
-        .node(node)
-        .is_some_and(|status| declared.current.spec.reader_capabilities().all(|name| status.facts.has(name)))
-}
-
 /// Constraints may keep an app away from nodes that must not get its secrets, or that cannot reach its sources.
 fn is_suited(view: &ClusterView<'_>, declared: &App, node: NodeId) -> bool {
     declared.current.spec.constraints.iter().all(|constraint| constraint.is_met(view.label(node, &constraint.label)))
@@ -136,7 +127,7 @@ fn waits_for_pool(view: &ClusterView<'_>, declared: &App) -> bool {
 fn reader_order(view: &ClusterView<'_>) -> ReaderOrder {
     let mut apps: BTreeMap<NodeId, usize> = BTreeMap::new();
     view.state.metric_readers.assigned.values().for_each(|reader| *apps.entry(reader.node).or_default() += 1);
-    let able = view.state.nodes().filter(|(_, status)| status.facts.has(METRICS));
+    let able = view.state.nodes().filter(|(_, status)| status.facts.has_ingress);
     able.filter_map(|(node, status)| {
         let is_leaving = view.model.nodes.get(&node)?.state != NodeState::Active;
         Some((is_leaving, apps.get(&node).copied().unwrap_or(0), node, status.live_session()?.id))
@@ -153,9 +144,8 @@ fn choose(
 ) -> Option<(NodeId, SessionId)> {
     let most = if view.may_miss_replicas() { MAX_APPS_BEFORE_ALL_REPORT } else { usize::MAX };
     let takes_any = waits_for_pool(view, declared);
-    let mut suited = order.iter().filter(|(_, apps, node, _)| {
-        *apps < most && understands(view, declared, *node) && (takes_any || is_suited(view, declared, *node))
-    });
+    let mut suited =
+        order.iter().filter(|(_, apps, node, _)| *apps < most && (takes_any || is_suited(view, declared, *node)));
     let entry = match failed.filter(|node| view.is_connected(*node)) {
         Some(failed) => suited.min_by_key(|(_, _, node, _)| (*node <= failed, *node)),
         None => suited.next(),

@@ -1,6 +1,5 @@
 //! Decides which replicas may start on a node whose CPU is reserved.
 
-use bellows_types::capability::RANKS;
 use bellows_types::{AppId, NodeId, Resources};
 
 use super::ledger::has_booked;
@@ -44,6 +43,5 @@ pub fn lends_cpu(view: &ClusterView<'_>, app: AppId, node: NodeId) -> bool {
             && priority(booking.app) > priority(app)
             && !may_borrow_cpu(view, booking.app, booking.purpose == BookingPurpose::Trial)
     };
-    view.state.node(node).is_some_and(|status| status.facts.has(RANKS))
-        && !view.state.bookings.on(node).any(|(_, booking)| is_awaited(booking))
+    !view.state.bookings.on(node).any(|(_, booking)| is_awaited(booking))
 }

@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 
 use bellows_types::app::{CertificateScope, CertificateSource};
-use bellows_types::capability::ROUTE_CERTIFICATES;
 use bellows_types::{Millis, NodeId, Reason, Timestamp};
 
 use crate::context::{ClusterView, EventSubject, LeaderContext};
@@ -46,13 +45,13 @@ pub(super) fn advance_all(ctx: &mut LeaderContext<'_>) {
 
 /// Returns why no order can start now.
 pub fn obstacle(view: &ClusterView<'_>) -> Option<&'static str> {
-    let can_answer = |status: &NodeStatus| status.live_session().is_some() && status.facts.has(ROUTE_CERTIFICATES);
+    let can_answer = |status: &NodeStatus| status.live_session().is_some();
     if view.model.observing {
         Some("the cluster only observes")
     } else if view.may_miss_replicas() {
         Some("some nodes have not reported to this leader yet")
     } else if !view.state.nodes().any(|(_, status)| can_answer(status)) {
-        Some("no node is connected whose agent can answer the challenge")
+        Some("no node is connected that could answer the challenge")
     } else {
         None
     }
@@ -61,10 +60,7 @@ pub fn obstacle(view: &ClusterView<'_>) -> Option<&'static str> {
 /// Returns the nodes that may get the authority's request, and have not confirmed this version of the challenges.
 pub fn nodes_without_challenge(view: &ClusterView<'_>, version: u64) -> Vec<NodeId> {
     let confirmed = &view.state.certificates.confirmed;
-    let nodes = view
-        .state
-        .nodes()
-        .filter(|(_, status)| status.liveness != Liveness::Lost && status.facts.has(ROUTE_CERTIFICATES));
+    let nodes = view.state.nodes().filter(|(_, status)| status.liveness != Liveness::Lost);
     nodes.map(|(node, _)| node).filter(|node| confirmed.get(node).is_none_or(|seen| *seen < version)).collect()
 }
 

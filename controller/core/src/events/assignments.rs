@@ -24,8 +24,8 @@ pub(super) fn take_proofs<'r>(
     let Some(status) = ctx.state.node_mut(node) else { return };
     let mut allowances = std::mem::take(&mut status.facts.allowances);
     status.unassigned.clear();
-    status.assigned.extend(status.facts.proven_apps.as_mut().map(std::mem::take).unwrap_or_default());
-    // A leader or an agent of an earlier release may have started them.
+    status.assigned.extend(std::mem::take(&mut status.facts.proven_apps));
+    // Without accounts, all nodes are trusted.
     if !status.ever_heard && !ctx.model.access.requires_proofs() {
         status.assigned.extend(reported.map(|report| report.app).chain(allowances.iter().map(|one| one.app)));
     }
@@ -83,7 +83,7 @@ pub(super) fn forget_unused(ctx: &mut LeaderContext<'_>, node: NodeId) {
 }
 
 pub(super) fn send(ctx: &mut LeaderContext<'_>, node: NodeId) {
-    let Some(status) = ctx.state.node(node).filter(|status| status.facts.proven_apps.is_some()) else { return };
+    let Some(status) = ctx.state.node(node) else { return };
     let apps = status.assigned.iter().copied().collect();
     ctx.effects.extend(status.live_session().map(|session| Effect::Assignments { node, session: session.id, apps }));
 }

@@ -66,7 +66,7 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
     apps_and_nodes_changed(ctx, change, outcome);
     volumes_of_change(ctx, change, outcome).iter().for_each(|key| volumes::changed(ctx, key));
     match change {
-        Change::SkipIds { .. } => model_replaced(ctx),
+        Change::SkipIds { .. } | Change::RaiseFeatureLevel(_) => model_replaced(ctx),
         Change::Run(change) => {
             ctx.state.apps.entry(change.subject).or_default().run_step_proposed_at = None;
             app_changed(ctx, change.subject);
@@ -83,6 +83,7 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
             }
             app_changed(ctx, *app);
         }
+        Change::RecordGood { app, .. } => app_changed(ctx, *app),
         Change::RecordPorts { .. } => node_ports::recorded(ctx),
         Change::Pool(change) => ctx.state.pools.note_committed(&change.key),
         Change::RejectNode(node) => drop(ctx.state.unknown_nodes.remove(&node.id)),
@@ -95,8 +96,7 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
                 node_changed(ctx, *node);
             }
         }),
-        // There is no operation below feature level `OPERATIONS`, and none if the secret had no app when the request
-        // arrived.
+        // There is no operation if the secret had no app when the request arrived.
         Change::SetSecret { key, value: Some(_) } => {
             for release in secret_rollout::releases(&ctx.view(), key) {
                 trial::before_change(ctx, &release);
@@ -141,10 +141,9 @@ fn discard_under_other_id(ctx: &mut LeaderContext<'_>, adopted: &AdoptedRevision
     }
 }
 
-/// Returns the keys of the volumes that a command has changed, paused or released.
+/// Returns the keys of the volumes that a command has changed or released.
 fn volumes_of_change(ctx: &LeaderContext<'_>, change: &Change, outcome: &Outcome) -> Vec<String> {
     let id = match (change, outcome) {
-        (Change::SetVolumes { volumes, .. }, _) => return volumes.keys().cloned().collect(),
         (Change::Adopt { volumes, .. }, _) => return volumes.keys().cloned().collect(),
         (Change::ApplyApps { new_volumes, .. }, _) => return new_volumes.keys().cloned().collect(),
         (Change::RecordVolume { key, .. } | Change::RemoveVolume { key }, _) => return vec![key.clone()],
@@ -168,11 +167,6 @@ fn apps_and_nodes_changed(ctx: &mut LeaderContext<'_>, change: &Change, outcome:
         Outcome::App { app, changed, .. } if *changed => app_changed(ctx, *app),
         Outcome::Apps { changed } => changed.iter().for_each(|(app, _)| app_changed(ctx, *app)),
         Outcome::Node { node } => node_changed(ctx, *node),
-        Outcome::Done if matches!(change, Change::RecordGood { .. } | Change::RollBack { .. }) => {
-            if let Change::RecordGood { app, .. } | Change::RollBack { app, .. } = change {
-                app_changed(ctx, *app);
-            }
-        }
         Outcome::Done if matches!(change, Change::FoundCluster { .. } | Change::Resume) => {
             ctx.state.fence.incarnation = ctx.model.incarnation;
             ctx.plan_all();

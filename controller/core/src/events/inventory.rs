@@ -32,8 +32,7 @@ pub struct Hello {
 
 pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hello: Hello) {
     let Hello { mut facts, inventory, remembered } = hello;
-    let (files, specs) = (facts.volumes.take(), std::mem::take(&mut facts.specs));
-    ctx.state.share_capabilities(&mut facts.capabilities);
+    let (files, specs) = (std::mem::take(&mut facts.volumes), std::mem::take(&mut facts.specs));
     let now = ctx.now;
     let Some(status) = ctx.state.node_mut(node) else {
         return;
@@ -55,7 +54,7 @@ pub fn hello(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, hell
     // Before the replicas and the routes, which depend on both.
     ctx.state.reported_specs.extend(specs);
     node_ports::reported(ctx, ports);
-    volumes::reported(ctx, node, files);
+    volumes::reported(ctx, node, Some(files));
     liveness::node_up(ctx, node);
     if has_moved {
         crate::routing::resend_replicas_on(ctx, node);

@@ -33,7 +33,7 @@ pub fn reported(ctx: &mut LeaderContext<'_>, ports: NodePorts) {
 
 /// Proposes the reported ports that differ from the stored ones. Visits every node, but only after a change.
 ///
-/// A cluster that has never had an account or a quota stores none, so that an earlier release can still read its log.
+/// A cluster that has never had an account or a quota stores none.
 pub fn record(ctx: &mut LeaderContext<'_>) {
     let known = &ctx.state.node_ports;
     if ctx.model.access.version == 0 || !known.may_be_unrecorded || ctx.now < known.record_due {

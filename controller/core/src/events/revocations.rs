@@ -2,8 +2,6 @@
 //!
 //! An agent reports its list before its hello. The leader replaces that list only after its entries are in the log.
 
-use bellows_types::feature_level;
-
 use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{NodeId, SessionId};
@@ -45,7 +43,7 @@ pub fn committed(ctx: &mut LeaderContext<'_>, change: &AccessChange) {
 /// Runs at each tick.
 pub fn advance(ctx: &mut LeaderContext<'_>) {
     let view = ctx.view();
-    if view.feature_level() < feature_level::ROLLOUTS || view.waits_for_id_skip() {
+    if view.waits_for_id_skip() {
         return;
     }
     let ends_wait = view.model.access.awaits_revocations && has_all_reports(&view);

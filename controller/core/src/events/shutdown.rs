@@ -2,7 +2,7 @@
 //!
 //! Every heartbeat repeats the notice, so a lost proposal or a change of leader costs one heartbeat.
 
-use bellows_types::{NodeId, feature_level};
+use bellows_types::NodeId;
 
 use crate::context::LeaderContext;
 use crate::model::command::Change;
@@ -19,7 +19,7 @@ pub(super) fn reported(ctx: &mut LeaderContext<'_>, node: NodeId) {
         (Some(announced), Some(recorded)) => announced + view.limits.heartbeat < recorded,
         _ => true,
     };
-    if is_news && view.state.has_quorum && view.feature_level() >= feature_level::ROLLOUTS {
+    if is_news && view.state.has_quorum {
         ctx.propose(Change::SetShutdown { node, at: announced });
     }
     // The node's notice tells its agent how far the drain is.

@@ -6,7 +6,6 @@ use crate::ids::{AppId, NodeId, ReplicaId, SessionId};
 use crate::input::{AppTraffic, TrafficReport};
 use crate::routing;
 use crate::state::requests::IngressCounts;
-use bellows_types::capability::MOUNTS;
 use bellows_types::time::Timestamp;
 
 /// The node's ingress starts or stops to accept requests for these apps.
@@ -86,11 +85,7 @@ fn set_ingress_counts(ctx: &mut LeaderContext<'_>, node: NodeId, counts: AppTraf
 
 /// A session begins. The ingress learns all apps with routes, and reports its subscriptions and counts before its first heartbeat.
 pub fn session_started(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId) {
-    let has_ingress =
-        ctx.state.node(node).is_some_and(|status| status.facts.has(MOUNTS) || !status.facts.ingress.is_empty());
-    if has_ingress || !ctx.state.route_changes.published.is_empty() {
-        routing::send_all_apps(ctx, node, session);
-    }
+    routing::send_all_apps(ctx, node, session);
     routing::mark_fallbacks_on(ctx, node);
     ctx.state.awaiting_counts.insert(node);
 }

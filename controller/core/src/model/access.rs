@@ -21,7 +21,7 @@ const AWAITS_REVOCATIONS: &str = "the cluster was restored, and refuses users an
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessState {
-    /// Counts the changes. 0: nothing is stored that needs feature level `ACCOUNTS`.
+    /// Counts the changes.
     pub version: u64,
     /// By id, without the first admin.
     pub accounts: BTreeMap<String, Account>,
@@ -100,7 +100,6 @@ pub enum AccessChange {
         machine: String,
         labels: BTreeMap<String, String>,
     },
-    /// This and the following change need feature level `ROLLOUTS`.
     UpdateAccount(AccountUpdate),
     Revocations(RevocationStep),
 }
@@ -261,12 +260,12 @@ impl AccessState {
         self.join_token_creators.get(hash).map_or(FIRST_ADMIN, String::as_str)
     }
 
-    /// Returns whether an image or a password for a named tenant becomes its own. Earlier releases share them all.
+    /// Returns whether an image or a password for a named tenant becomes its own.
     pub fn separates_tenants(&self) -> bool {
         !self.accounts.is_empty() || !self.isolated_tenants.is_empty()
     }
 
-    /// Returns whether nodes must prove to a new leader which apps they were given. Agents of earlier releases cannot.
+    /// Returns whether nodes must prove to a new leader which apps they were given.
     pub fn requires_proofs(&self) -> bool {
         !self.accounts.is_empty()
     }

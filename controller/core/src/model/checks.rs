@@ -17,13 +17,11 @@ type VolumeUsers<'a> = BTreeMap<String, BTreeMap<&'a String, bool>>;
 
 impl Model {
     /// Checks apps as a whole. `new_volumes` are created with them, and `removed` go first.
-    /// See [`Self::find_route_conflict_among`] for `together`.
     pub fn check_apps(
         &self,
         apps: &[AppDeclaration],
         new_volumes: &BTreeMap<String, NodeId>,
         removed: &BTreeSet<AppId>,
-        together: bool,
     ) -> Result<(), Refusal> {
         let mut users = VolumeUsers::new();
         if apps.iter().any(|app| !app.spec.mounts.volumes.is_empty()) {
@@ -47,7 +45,7 @@ impl Model {
             checked.map_err(|refusal| refusal.of_app(spec, apps.len()))?;
         }
         let specs: Vec<&AppSpec> = apps.iter().map(|app| &*app.spec).collect();
-        match self.find_route_conflict_among(&specs, removed, together) {
+        match self.find_route_conflict_among(&specs, removed) {
             Some((index, conflict)) => Err(Refusal::BadSpec(conflict).of_app(specs[index], apps.len())),
             None => Ok(()),
         }

@@ -43,7 +43,7 @@ pub enum Change {
         #[serde(default)]
         rebalances: bool,
     },
-    /// Declares an app, or a new revision of it.
+    /// The leader declares a revision: for a rollback, or a new version of a secret. A stopped app stays stopped.
     ApplyApp {
         spec: Box<AppSpec>,
         /// Of the spec's canonical encoding.
@@ -67,7 +67,7 @@ pub enum Change {
     RecordWanted {
         wanted: BTreeMap<AppId, Decision>,
     },
-    /// The measurements of apps without `resources.memory`. Batched. Needs feature level `ROLLOUTS`.
+    /// The measurements of apps without `resources.memory`. Batched.
     RecordMemory {
         peaks: BTreeMap<AppId, super::MemoryPeak>,
     },
@@ -87,12 +87,6 @@ pub enum Change {
         revision: RevisionNumber,
         phase: super::rollout::RolloutPhase,
     },
-    /// The trial of this revision took longer than its `rollback_after`: the last good one is declared again. Only earlier releases
-    /// write this.
-    RollBack {
-        app: AppId,
-        revision: RevisionNumber,
-    },
     /// A server joined. The same machine that joins again under its name keeps its id.
     JoinNode {
         name: String,
@@ -104,7 +98,7 @@ pub enum Change {
         node: NodeId,
         state: NodeState,
     },
-    /// The node's agent has reported when its server shuts down, or no longer reports that. Needs feature level `ROLLOUTS`.
+    /// The node's agent has reported when its server shuts down, or no longer reports that.
     SetShutdown {
         node: NodeId,
         at: Option<Timestamp>,
@@ -158,17 +152,12 @@ pub enum Change {
         key: String,
         value: Option<super::SealedSecret>,
     },
-    /// Changes volumes together. Those without a record are removed.
-    SetVolumes {
-        volumes: BTreeMap<String, Option<VolumeRecord>>,
-        description: String,
-    },
-    /// Declares or changes all of these apps, or none. This and the following changes need feature level `OPERATIONS`.
+    /// Declares or changes all of these apps, or none.
     ApplyApps {
         apps: Vec<AppDeclaration>,
         /// By key. They get their ids now, and their files when the leader has asked the node.
         new_volumes: BTreeMap<String, NodeId>,
-        /// Apps that are removed first. Needs feature level `PROJECTS`.
+        /// Apps that are removed first.
         #[serde(default)]
         removed: BTreeSet<AppId>,
         /// Of the request, to recognise a repetition without keeping the specs.
@@ -198,11 +187,11 @@ pub enum Change {
     RemoveSecret {
         key: String,
     },
-    /// A backup of the cluster and these volumes is complete. Needs feature level `ROLLOUTS`.
+    /// A backup of the cluster and these volumes is complete.
     RecordBackup {
         volumes: BTreeSet<String>,
     },
-    /// Replaces `Model::successors`. Needs feature level `ROLLOUTS`.
+    /// Replaces `Model::successors`.
     SetSuccessors(BTreeMap<NodeId, NodeId>),
     /// Replaced data no longer exists.
     ForgetReplaced(VolumeFile),
@@ -219,50 +208,24 @@ pub enum Change {
     AdoptNode(UnknownNode),
     /// Treats a node as removed.
     RejectNode(UnknownNode),
-    /// Needs feature level `CERTIFICATES`.
     Acme(AcmeChange),
-    /// This and the following changes need feature level `ELASTICITY`.
     OverrideScale(OverrideRequest),
     SetMetric(MetricUpdate),
     SetRebalancing(bool),
     Pool(super::pools::PoolChange),
-    /// Needs feature level `PROJECTS`.
     Run(Box<super::runs::RunChange>),
-    /// This and the following change need feature level `ACCOUNTS`.
     Access(Box<super::access::AccessChange>),
     /// The agents of these nodes have reported these ports.
     RecordPorts {
         nodes: Vec<NodeId>,
         ports: NodePorts,
     },
+    /// A controller below this level cannot read the entry, so it refuses the state folder.
+    RaiseFeatureLevel(u32),
+    Retired(super::migrate::RetiredChange),
 }
 
 impl Change {
-    /// Returns whether controllers below feature level `OPERATIONS` cannot read it.
-    pub fn needs_operations_level(&self) -> bool {
-        matches!(
-            self,
-            Self::ApplyApps { .. }
-                | Self::SkipIds { .. }
-                | Self::AwaitNodes { .. }
-                | Self::RecordVolume { .. }
-                | Self::RemoveVolume { .. }
-                | Self::RemoveSecret { .. }
-                | Self::ForgetReplaced(_)
-                | Self::StartOperation(_)
-                | Self::AdvanceOperation(_)
-                | Self::CancelOperation { .. }
-                | Self::Adopt { .. }
-                | Self::AdoptNode(_)
-                | Self::RejectNode(_)
-        )
-    }
-
-    /// The same for feature level `ELASTICITY`.
-    pub fn needs_elasticity_level(&self) -> bool {
-        matches!(self, Self::OverrideScale(_) | Self::SetMetric(_) | Self::SetRebalancing(_) | Self::Pool(_))
-    }
-
     /// Returns the specs that it declares.
     pub fn specs(&self) -> Vec<&AppSpec> {
         match self {

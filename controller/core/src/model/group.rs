@@ -15,14 +15,14 @@ const MAX_MEMBERS: usize = 9;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupState {
-    /// Counts the changes. 0: the founder is alone, and nothing is stored that the first release could not read.
+    /// Counts the changes. 0: the founder is alone, and only the feature level is stored.
     pub version: u64,
     /// The highest member id given out. Ids are never used again.
     pub last_member: u64,
     pub members: BTreeMap<u64, MemberRecord>,
     /// By the hash of their secret.
     pub tokens: BTreeMap<String, MemberToken>,
-    /// The highest level that all members have offered at the same time.
+    /// The highest level that all members and connected agents have offered at the same time. 0 before that.
     pub feature_level: u32,
     pub permitted: PermittedOptions,
 }
@@ -107,6 +107,11 @@ impl GroupState {
         self.members.iter().map(|(id, member)| (*id, member.voter))
     }
 
+    /// Returns the level whose data may be stored. This version writes no lower one than the previous release's.
+    pub fn level_in_use(&self) -> u32 {
+        self.feature_level.max(feature_level::PREVIOUS)
+    }
+
     pub fn check_feature_level(&self, offered: u32) -> Result<(), GroupError> {
         if offered < self.feature_level {
             Err(GroupError::FeatureLevel { used: self.feature_level, offered })
@@ -165,10 +170,7 @@ impl GroupState {
                 member.address.clone_from(&seen.address);
                 return Ok(Some(format!("controller m{id} has moved to {}", member.address)));
             }
-            if let Some(port) = seen
-                .dashboard_port
-                .filter(|port| self.feature_level >= feature_level::ACCOUNTS && member.dashboard_port != Some(*port))
-            {
+            if let Some(port) = seen.dashboard_port.filter(|port| member.dashboard_port != Some(*port)) {
                 member.dashboard_port = Some(port);
                 return Ok(Some(format!("controller m{id} has its dashboard on port {port}")));
             }
@@ -181,10 +183,11 @@ impl GroupState {
         if let Some(id) = replaced.find(|id| self.members.contains_key(id)) {
             return self.remove(id, leader, observed).map(|()| Some(format!("controller m{id} is replaced")));
         }
-        let offered = self.members.keys().map(|id| observed.get(id).map_or(0, |seen| seen.feature_level)).min();
-        Ok(offered.filter(|level| *level > self.feature_level).map(|level| {
-            self.feature_level = level;
-            format!("all controllers offer feature level {level}, which is switched on")
-        }))
+        Ok(None)
+    }
+
+    /// Returns the lowest level of the members. One that does not answer offers none.
+    pub fn offered_level(&self, observed: &ObservedMembers) -> u32 {
+        self.members.keys().map(|id| observed.get(id).map_or(0, |seen| seen.feature_level)).min().unwrap_or(0)
     }
 }

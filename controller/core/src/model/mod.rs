@@ -14,6 +14,7 @@ pub mod disk_quota;
 pub mod grant;
 pub mod group;
 pub(crate) mod images;
+pub mod migrate;
 mod name_match;
 pub mod operations;
 pub mod permitted;

@@ -18,13 +18,13 @@ use super::{App, Model, object_key, split_key};
 pub struct QuotaLimits {
     pub replicas: Option<u64>,
     pub cpu: Option<CpuMilli>,
+    /// Also counts use above reservations.
     pub memory: Option<Bytes>,
     pub volumes: Option<Bytes>,
     /// See [`super::disk_quota`].
     pub disk: Option<Bytes>,
     pub priority: Option<i32>,
-    /// `memory` also counts use above reservations, and no `priority` means 0. A quota that an earlier release has
-    /// stored gets this with its next change.
+    /// Set with each change. Only `migrate` reads it.
     #[serde(default)]
     pub counts_use: bool,
 }
@@ -133,13 +133,8 @@ impl QuotaLimits {
     }
 
     /// Returns the highest priority that counts for the tenant's apps.
-    pub fn highest_priority(&self) -> Option<i32> {
-        self.counts_use.then_some(self.priority.unwrap_or(0))
-    }
-
-    /// Returns the limit of the memory that the tenant's replicas really use.
-    pub fn usable_memory(&self) -> Option<Bytes> {
-        self.memory.filter(|_| self.counts_use)
+    pub fn highest_priority(&self) -> i32 {
+        self.priority.unwrap_or(0)
     }
 
     /// Returns the limits on replicas, each with its position in [`QuotaUse`].
@@ -215,7 +210,7 @@ impl App {
 impl Model {
     /// Returns the priority that counts for an app.
     pub fn priority_of(&self, spec: &AppSpec) -> i32 {
-        let highest = self.access.quotas.get(&spec.tenant).and_then(QuotaLimits::highest_priority);
+        let highest = self.access.quotas.get(&spec.tenant).map(QuotaLimits::highest_priority);
         highest.map_or(spec.priority, |highest| highest.min(spec.priority))
     }
 

@@ -14,7 +14,7 @@ pub const MAX_REVOCATIONS: usize = 2_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevocationList {
-    /// 0: revocations are not recorded, so that earlier releases can read the state. Otherwise about the Unix time of
+    /// 0: nothing was revoked since the list exists. Otherwise about the Unix time of
     /// the last change in milliseconds. Unlike a counter, that differs between two restores of one backup.
     pub version: u64,
     /// By id.
@@ -41,7 +41,7 @@ pub struct Revocation {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RevocationStep {
-    /// Starts the list. `apply` cannot decide that, because a single controller's feature level is not in the log.
+    /// Starts the list. Revocations before this entry are not recorded.
     Keep,
     /// Sets `AccessState::awaits_revocations`.
     Await,

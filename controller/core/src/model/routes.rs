@@ -16,21 +16,13 @@ impl Model {
     }
 
     /// Returns the first of these specs whose routes cannot be used, and why.
-    ///
-    /// If they are not applied `together`, a route is free only when an earlier spec has given it up.
-    pub fn find_route_conflict_among(
-        &self,
-        specs: &[&AppSpec],
-        removed: &BTreeSet<AppId>,
-        together: bool,
-    ) -> Option<(usize, String)> {
+    pub fn find_route_conflict_among(&self, specs: &[&AppSpec], removed: &BTreeSet<AppId>) -> Option<(usize, String)> {
         let id = |spec: &&AppSpec| self.app_named(spec).map(|app| app.id);
-        let mut replaced: BTreeSet<AppId> = specs.iter().filter(|_| together).filter_map(id).collect();
+        let mut replaced: BTreeSet<AppId> = specs.iter().filter_map(id).collect();
         replaced.extend(removed);
         let mut earlier = RouteOwners::default();
         let mut earlier_claims = CertificateClaims::<usize>::default();
         specs.iter().enumerate().find_map(|(index, spec)| {
-            replaced.extend(id(spec));
             let among =
                 earlier.find_conflict(spec, |_| false).and_then(|(at, other)| self.taken(spec, at, specs[other]));
             let among = among.or_else(|| {

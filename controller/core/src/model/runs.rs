@@ -89,7 +89,7 @@ pub struct AppRuns {
     /// The newest revision whose job or `before_release` was started.
     pub started_for: RevisionNumber,
     pub succeeded_for: RevisionNumber,
-    /// When the job or `before_release` last succeeded. Only metrics read it, so an earlier version may drop it.
+    /// When the job or `before_release` last succeeded. Only metrics read it.
     #[serde(default)]
     pub succeeded_at: Option<Timestamp>,
     /// Times of the schedule up to this one were run or skipped.
@@ -209,11 +209,6 @@ impl AppRuns {
     /// Returns the replica whose exit keeps the service stopped.
     pub fn exit(&self) -> Option<&TerminatedReplica> {
         self.last_exit.as_deref().filter(|_| self.has_exited)
-    }
-
-    /// Returns whether controllers below feature level `ROLLOUTS` would lose a part of it.
-    pub fn needs_rollouts_level(&self) -> bool {
-        self.data_opened_by.is_some() || self.is_stopped || self.last_exit.is_some()
     }
 
     /// Returns the state of a new app.

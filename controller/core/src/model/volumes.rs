@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bellows_types::volume::VolumeLabel;
-use bellows_types::{AppSpec, Bytes, Fence, Millis, NodeId, Timestamp, VolumeGeneration, VolumeId};
+use bellows_types::{AppSpec, Bytes, Millis, NodeId, Timestamp, VolumeGeneration, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::{App, Model, object_key, split_key, with_tenant_flag};
@@ -21,8 +21,6 @@ pub struct VolumeRecord {
     pub size: Bytes,
     /// An operator has adopted older data: the generation that its file has until the node has activated it.
     pub adopted_from: Option<VolumeGeneration>,
-    /// Only written by earlier releases, whose leaders stopped an app in this way.
-    pub paused_by: Option<Fence>,
 }
 
 /// The last backup that had the cluster and all its volumes.
@@ -108,12 +106,6 @@ impl Model {
     /// Searches all apps of the tenant. The leader has an index for this.
     pub fn volume_users(&self, key: &str) -> impl Iterator<Item = &App> {
         self.apps_of(split_key(key).0).filter(|app| app.active_specs().any(|spec| mounts_volume(spec, key)))
-    }
-
-    /// Returns whether several apps mount one volume, which needs feature level `PROJECTS`.
-    pub fn has_volume_of_several_apps(&self) -> bool {
-        let mut users = std::collections::BTreeMap::new();
-        self.declared_apps().any(|app| app.volume_keys().any(|key| *users.entry(key).or_insert(app.id) != app.id))
     }
 
     /// Returns the replaced files of a volume that will expire.

@@ -35,7 +35,6 @@ pub fn take_class<'a>(
         spread_label: label.cloned(),
         app: own.then_some(app),
         volume_node: view.model.volume_node(spec),
-        capabilities: spec.agent_capabilities().collect(),
         architectures: Architecture::ALL.map(|architecture| spec.runs_on(architecture)),
     };
     let class = cache.take(&key);

@@ -65,6 +65,7 @@ pub fn unsuitable(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Optio
     match view.model.nodes.get(&node).map(|declared| declared.state) {
         Some(NodeState::Cordoned) => Some(Filter::Cordoned),
         Some(NodeState::Draining { .. }) => Some(Filter::Draining),
+        Some(NodeState::Active) if view.has_outdated_agent(node) => Some(Filter::OutdatedAgent),
         Some(NodeState::Active) => unable(view, node, spec),
         None => Some(Filter::NotUp),
     }
@@ -76,9 +77,6 @@ fn unable(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Option<Filter
     let Some(status) = status else { return Some(Filter::NotUp) };
     if !spec.runs_on(status.facts.architecture) {
         return Some(Filter::Architecture(status.facts.architecture));
-    }
-    if !spec.agent_capabilities().all(|name| status.facts.has(name)) {
-        return Some(Filter::OldAgent);
     }
     let unmet = |constraint: &Constraint| !constraint.is_met(view.label(node, &constraint.label));
     spec.constraints

@@ -66,7 +66,7 @@ pub fn peak_reservation(view: &ClusterView<'_>, declared: &App, spec: &AppSpec) 
 /// could otherwise reserve the whole cluster with them.
 fn share_of_quota(view: &ClusterView<'_>, declared: &App) -> Option<Bytes> {
     let tenant = &declared.current.spec.tenant;
-    let limit = view.model.access.quotas.get(tenant)?.usable_memory()?;
+    let limit = view.model.access.quotas.get(tenant)?.memory?;
     let used = view.state.quotas.of(tenant).all;
     let rest = u128::from(limit.0).saturating_sub(used.memory()) / used.replicas().max(1);
     Some(replica_size(view, declared).memory + Bytes(u64::try_from(rest).ok()?))

@@ -148,10 +148,7 @@ impl RejectedNodes {
             Filter::Architecture(architecture) => {
                 format!("with the architecture {architecture}, which image {} lacks", spec.image)
             }
-            Filter::OldAgent => format!(
-                "with an agent that is too old for {}",
-                spec.agent_capabilities().collect::<Vec<_>>().join(", ")
-            ),
+            Filter::OutdatedAgent => "with an outdated agent".to_owned(),
             Filter::DiskFull => "with a full disk".to_owned(),
             Filter::Cordoned => "cordoned".to_owned(),
             Filter::Draining => "draining".to_owned(),
@@ -185,7 +182,7 @@ impl RejectedNodes {
                 "provide the image for linux/{architecture} too, and run `bellows apply` with `--pull` or `--build`; or add an {} node",
                 Architecture::list(spec.image_manifests.architectures())
             ),
-            Filter::OldAgent => format!("upgrade the agent of {first}{others}"),
+            Filter::OutdatedAgent => format!("upgrade the agent of {first}{others}"),
             Filter::DiskFull => format!("free space on the disk of the agent's state folder on {first}{others}"),
             Filter::Cordoned => format!("run `bellows uncordon {first}`{others}"),
             Filter::Draining => format!("run `bellows uncordon {first}` to cancel the drain{others}"),
@@ -262,7 +259,7 @@ fn short_remedy(filter: Filter, is_memory_measured: bool) -> &'static str {
     match filter {
         Filter::NoVolume => "Check the node that `bellows volume ls` shows",
         Filter::Architecture(_) => "Provide the image for that architecture too, or add a node of the image's",
-        Filter::OldAgent => "Upgrade the agents",
+        Filter::OutdatedAgent => "Upgrade the agents",
         Filter::DiskFull => "Free disk space there, for example with `bellows image prune`",
         Filter::Cordoned | Filter::Draining => "Run `bellows uncordon NODE`",
         Filter::NotUp => "Check the servers that `bellows nodes` shows as not connected",

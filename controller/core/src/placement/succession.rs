@@ -37,7 +37,6 @@ pub fn beside_predecessor<'a>(view: &ClusterView<'_>, app: AppId, mut spec: Cow<
 enum Obstacle {
     Architecture(Architecture),
     Constraints,
-    OldAgent,
     DiskFull,
     NoRoom,
 }
@@ -48,7 +47,6 @@ fn find_obstacle(view: &ClusterView<'_>, app: AppId) -> Option<(NodeId, Obstacle
     match out_of_service(view, home, spec) {
         Some(Filter::Constraint(_)) => Some((home, Obstacle::Constraints)),
         Some(Filter::Architecture(architecture)) => Some((home, Obstacle::Architecture(architecture))),
-        Some(Filter::OldAgent) => Some((home, Obstacle::OldAgent)),
         Some(Filter::DiskFull) => Some((home, Obstacle::DiskFull)),
         _ => (!can_grow_to(view, app, home, spec.resources)).then_some((home, Obstacle::NoRoom)),
     }
@@ -69,7 +67,6 @@ pub fn obstacle(view: &ClusterView<'_>, app: AppId) -> Option<String> {
         Obstacle::Architecture(architecture) => {
             format!("is {architecture}, which image {} lacks. Provide the image for it", newest.spec.image)
         }
-        Obstacle::OldAgent => "has an agent that is too old for it. Upgrade that".to_owned(),
         Obstacle::DiskFull => "has a full disk. Free space there".to_owned(),
         Obstacle::NoRoom => {
             let Resources { cpu, memory } = newest.spec.resources;

@@ -10,7 +10,7 @@
 //! An app without a test replica is compared too. Its previous revision must not return, so the result only fails
 //! `--wait`.
 
-use bellows_types::{Reason, Timestamp, feature_level};
+use bellows_types::{Reason, Timestamp};
 
 use super::REPEAT_AFTER;
 use super::conditions::check_again;
@@ -65,9 +65,7 @@ pub(super) fn stop(ctx: &mut LeaderContext<'_>, declared: &App, why: String) {
     let text = format!("the rollout is stopped: {why}");
     ctx.emit(EventKind::Rollout, EventSubject::app(declared.id), Reason::new("rollout_stopped", text));
     ctx.state.apps.entry(declared.id).or_default().release.stopped = Some(why.clone());
-    if ctx.view().feature_level() >= feature_level::ROLLOUTS {
-        propose_now(ctx, declared, RolloutPhase::Stopped(why));
-    }
+    propose_now(ctx, declared, RolloutPhase::Stopped(why));
 }
 
 /// Does nothing while another phase waits for its commit.

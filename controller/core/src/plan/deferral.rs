@@ -5,7 +5,7 @@
 //! start of the newest revision never returns.
 
 use bellows_types::capacity::LATE_AFTER;
-use bellows_types::{AppSpec, ExitStatus, RevisionNumber, feature_level};
+use bellows_types::{AppSpec, ExitStatus, RevisionNumber};
 
 use super::canary::{propose, stop};
 use super::conditions::check_again;
@@ -44,11 +44,10 @@ pub fn plan(ctx: &mut LeaderContext<'_>, declared: &App) {
 }
 
 /// Returns the record that code of `revision` has opened the data, if the last good revision could start without it.
-pub(super) fn data_opened(view: &ClusterView<'_>, declared: &App, revision: RevisionNumber) -> Option<RunStep> {
+pub(super) fn data_opened(declared: &App, revision: RevisionNumber) -> Option<RunStep> {
     let is_needed = declared.has_no_trial()
         && declared.fallback().is_some_and(|good| good.number < revision)
-        && !declared.is_fallback_outdated()
-        && view.feature_level() >= feature_level::ROLLOUTS;
+        && !declared.is_fallback_outdated();
     is_needed.then_some(RunStep::DataOpened(revision))
 }
 
@@ -58,7 +57,7 @@ pub(super) fn before_apply(ctx: &mut LeaderContext<'_>, declared: &App, next: &A
     if declared.is_on_trial() || has_never_run || next.release.recreates || next.mounts.has_one_writer() {
         return;
     }
-    if let Some(step) = data_opened(&ctx.view(), declared, declared.current.number) {
+    if let Some(step) = data_opened(declared, declared.current.number) {
         ctx.propose(Change::Run(Box::new(RunChange { subject: declared.id, step })));
     }
 }
@@ -68,7 +67,6 @@ fn may_return(view: &ClusterView<'_>, declared: &App) -> bool {
         && !declared.runs.waits
         && !declared.is_fallback_outdated()
         && view.stop_reason(declared).is_none()
-        && view.feature_level() >= feature_level::ROLLOUTS
         && !view.may_miss_replicas()
         && !view.is_paused(declared)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bellows_types::volume::{HeldVolume, VolumeFileState};
-use bellows_types::{Millis, NodeId, feature_level};
+use bellows_types::{Millis, NodeId};
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::access::AccessChange;
@@ -25,7 +25,7 @@ pub fn skip_ids(ctx: &mut LeaderContext<'_>) {
         Change::SetNodeState { node: node.id, state }
     }));
     // The leader takes no request before the skip, so users and tokens are never accepted in between.
-    let suspends = !model.access.accounts.is_empty() && ctx.view().feature_level() >= feature_level::ROLLOUTS;
+    let suspends = !model.access.accounts.is_empty();
     let wait = suspends.then(|| Change::Access(Box::new(AccessChange::Revocations(RevocationStep::Await))));
     propose(ctx, ends.chain(wait).chain([Change::SkipIds { incarnation: model.incarnation }]));
 }

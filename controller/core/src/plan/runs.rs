@@ -83,7 +83,7 @@ pub fn next_need(view: &ClusterView<'_>, declared: &App, run: &RunRecord) -> Run
 /// The end of a migration lets the app start again, so the log must first have that the migration has opened the data.
 fn record_end(view: &ClusterView<'_>, run: &RunRecord, ended: TerminatedReplica) -> RunNeed {
     let migrated = view.model.app_waiting_for_run(run.id).filter(|_| ended.exit != ExitStatus::NotStarted);
-    let opened = migrated.and_then(|owner| deferral::data_opened(view, owner, run.revision));
+    let opened = migrated.and_then(|owner| deferral::data_opened(owner, run.revision));
     RunNeed::Record(opened.unwrap_or(RunStep::AttemptEnded(ended)))
 }
 

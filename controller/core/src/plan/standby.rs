@@ -13,7 +13,7 @@ use crate::capacity::borrowing::may_start_on_borrowed_cpu;
 use crate::capacity::ledger::{available_to, is_pledged};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::{EventKind, OrderAction};
-use crate::ids::{AppId, NodeId};
+use crate::ids::AppId;
 use crate::input::Activity;
 use crate::model::App;
 use crate::placement::measured::{has_outgrown_node, placed_resources};
@@ -21,7 +21,6 @@ use crate::state::placement::StartReason;
 use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 use crate::state::standby::ReplicaStandby;
 use bellows_types::app::{StandbyMode, StandbyTerms};
-use bellows_types::capability::{RANKS, STANDBY};
 use bellows_types::reason::{BORROWED_CPU, ROOM, Reason, SCALE_DOWN};
 use bellows_types::report::{StandbyReport, StandbyState};
 use bellows_types::units::{Millis, Resources};
@@ -97,18 +96,10 @@ pub(super) fn terms(view: &ClusterView<'_>, declared: &App) -> StandbyTerms {
     StandbyTerms { may_yield: terms.may_yield && view.bounds(declared).is_some_and(|bounds| bounds.min == 0), ..terms }
 }
 
-/// Returns the terms as the node's agent will report them.
-fn terms_on(view: &ClusterView<'_>, declared: &App, node: NodeId) -> StandbyTerms {
-    let terms = terms(view, declared);
-    let knows_priority = view.state.node(node).is_some_and(|status| status.facts.has(RANKS));
-    if knows_priority { terms } else { StandbyTerms { priority: 0, ..terms } }
-}
-
 /// Orders `Wake` for the state `Awake` and `Standby` for the others, and assumes that state until the agent reports.
 pub(super) fn order(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, state: StandbyState, reason: Reason) -> bool {
     let replica = ctx.state.replicas.at(slot);
-    let Some(terms) = ctx.model.apps.get(&replica.app).map(|declared| terms_on(&ctx.view(), declared, replica.node))
-    else {
+    let Some(terms) = ctx.model.apps.get(&replica.app).map(|declared| terms(&ctx.view(), declared)) else {
         return false;
     };
     let is_wake = matches!(state, StandbyState::Awake | StandbyState::WaitingForRoom);
@@ -214,7 +205,7 @@ pub fn take_in(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, is_due: bool) -> 
     // Background work goes on in standby, unless the replica is frozen.
     let is_idle = matches!(observed.activity, Activity::Idle { .. }) || is_due || policy.mode == StandbyMode::Running;
     let is_sound = observed.ready || (replica.was_never_ready() && observed.attempt <= 1);
-    let is_suited = may_keep(&view, replica);
+    let is_suited = may_keep(replica);
     if !is_suited || !is_sound || !is_idle || observed.requests > 0 || observed.busy_mark || !has_place(&view, replica)
     {
         return false;
@@ -230,10 +221,8 @@ pub fn take_in(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, is_due: bool) -> 
 }
 
 /// Returns whether the replica may get orders about standby.
-pub fn may_keep(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    replica.role == ReplicaRole::Current
-        && replica.ownership == OwnershipStatus::Declared
-        && view.state.node(replica.node).is_some_and(|node| node.facts.has(STANDBY))
+pub fn may_keep(replica: &Replica) -> bool {
+    replica.role == ReplicaRole::Current && replica.ownership == OwnershipStatus::Declared
 }
 
 /// A replica that has served takes the place of one that has not.
@@ -294,7 +283,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     retire_extra(ctx, declared);
     let stale = |(slot, replica): (ReplicaSlot, &Replica)| {
         let report = &replica.standby.as_ref()?.report;
-        (report.terms != terms_on(&ctx.view(), declared, replica.node)).then_some((slot, report.state))
+        (report.terms != terms(&ctx.view(), declared)).then_some((slot, report.state))
     };
     let stale: Vec<_> = reachable(&ctx.view(), app).filter_map(stale).collect();
     for (slot, state) in stale {
@@ -308,8 +297,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
 fn measure_oversized(ctx: &mut LeaderContext<'_>, app: AppId) {
     let oversized = ctx.state.apps.get_mut(&app).map(|status| std::mem::take(&mut status.standby.oversized));
     for id in oversized.into_iter().flatten() {
-        let is_due =
-            |replica: &Replica| replica.standby.is_none() && is_retirable(replica) && may_keep(&ctx.view(), replica);
+        let is_due = |replica: &Replica| replica.standby.is_none() && is_retirable(replica) && may_keep(replica);
         if let Some(slot) = ctx.state.replicas.find(id).filter(|slot| is_due(ctx.state.replicas.at(*slot))) {
             order(ctx, slot, StandbyState::Awake, Reason::new("standby", "it uses more memory than it declares"));
         }

@@ -3,9 +3,8 @@
 //! A file is deleted only if an operator has removed it, if the log says that it has expired, or if the log says that it was never
 //! committed. Any other unknown file stays.
 
-use bellows_types::feature_level;
 use bellows_types::volume::{HeldVolume, VolumeAction, VolumeFileState};
-use bellows_types::{Bytes, Millis, NodeId};
+use bellows_types::{Millis, NodeId};
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::command::Change;
@@ -81,12 +80,6 @@ pub fn task_ended(ctx: &mut LeaderContext<'_>, task: TaskId, result: &TaskResult
                 .into_iter()
                 .for_each(|deletion| *deletion = error.clone().map_or(Deletion::Done, Deletion::Failed));
         }
-        // An agent without generations reports no files, so its answer is the only evidence.
-        (_, TaskResult::Sized(size)) if ctx.state.volumes.disk(node).is_none() => {
-            let record = ctx.model.volumes.get(&key).filter(|record| record.file(&key) == file && record.size < *size);
-            let change = record.map(|record| record_change(&ctx.view(), &key, record, node, *size));
-            change.into_iter().for_each(|change| ctx.propose(change));
-        }
         _ => {}
     }
     ctx.state.to_plan.extend(ctx.state.volumes.users.get(&key).into_iter().flatten());
@@ -151,8 +144,7 @@ fn needed_steps(view: &ClusterView<'_>, key: &str) -> Vec<VolumeStep> {
         Some(VolumeStep::Call { node, label: file.label.clone(), action: action_for_file(view, node, file)? })
     });
     let is_gone = |file: &&VolumeFile| {
-        let is_reported = view.is_connected(file.node) && view.state.volumes.disk(file.node).is_some();
-        is_reported && view.state.volumes.file(key, file.node, file.generation).is_none()
+        view.is_connected(file.node) && view.state.volumes.file(key, file.node, file.generation).is_none()
     };
     let forgotten = view.model.replaced_files(key).filter(is_gone);
     let forgotten = forgotten.map(|file| VolumeStep::Propose(Change::ForgetReplaced(file.clone())));
@@ -163,7 +155,14 @@ fn needed_steps(view: &ClusterView<'_>, key: &str) -> Vec<VolumeStep> {
 fn step_for_record(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Option<VolumeStep> {
     let volumes = &view.state.volumes;
     let call = |action| Some(VolumeStep::Call { node: record.node, label: record.label(key), action });
-    let propose = |node, size| Some(VolumeStep::Propose(record_change(view, key, record, node, size)));
+    let propose = |node, size| {
+        Some(VolumeStep::Propose(Change::RecordVolume {
+            key: key.to_owned(),
+            generation: record.generation,
+            node,
+            size,
+        }))
+    };
     if let Some(file) = view.file_to_activate(key, record) {
         // The file that is active there must be set aside first.
         return call(VolumeAction::Activate { from: file.label.generation })
@@ -182,22 +181,14 @@ fn step_for_record(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> 
         Some(actual) if actual > record.size => propose(record.node, actual),
         _ if size <= record.size => None,
         None if !record.is_created() => call(VolumeAction::Create { size }),
-        None if volumes.disk(record.node).is_some() => None,
-        _ => call(VolumeAction::Grow { size }),
+        None => None,
+        Some(_) => call(VolumeAction::Grow { size }),
     }
 }
 
 /// A file without an id is recognised by the name under which its server has joined again.
 fn is_returned(view: &ClusterView<'_>, key: &str, record: &VolumeRecord, (node, file): (NodeId, &HeldVolume)) -> bool {
     file.label == record.label(key) && (record.id.0 != 0 || view.node_name(node) == view.node_name(record.node))
-}
-
-fn record_change(view: &ClusterView<'_>, key: &str, record: &VolumeRecord, node: NodeId, size: Bytes) -> Change {
-    if view.feature_level() >= feature_level::OPERATIONS {
-        return Change::RecordVolume { key: key.to_owned(), generation: record.generation, node, size };
-    }
-    let volumes = [(key.to_owned(), Some(VolumeRecord { node, size, ..*record }))].into();
-    Change::SetVolumes { volumes, description: format!("volume {key} provided on {}", view.node_name(node)) }
 }
 
 fn action_for_file(view: &ClusterView<'_>, node: NodeId, file: &HeldVolume) -> Option<VolumeAction> {

@@ -1,7 +1,6 @@
 //! What the retirement of a replica owes to the jobs that it works on.
 
 use bellows_types::app::Scale;
-use bellows_types::capability::STOP_AFTER_JOB;
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
 
@@ -134,7 +133,7 @@ pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Times
         .is_some_and(|spec| !spec.ports.is_empty() || (spec.names.all_ports && has_successor));
     let is_routed = has_ports && replica.ownership.counts() && !replica.was_never_ready() && !replica.is_stopping();
     let may_have_requests = is_routed && (!replica.observed.parked || replica.observed.requests > 0);
-    if !is_worker(view, replica) || may_have_requests || !view.state.node(replica.node)?.facts.has(STOP_AFTER_JOB) {
+    if !is_worker(view, replica) || may_have_requests {
         return None;
     }
     Some(OrderAction::StopAfterJob { deadline: deadline - view.now, grace: stop_grace(view, replica) })

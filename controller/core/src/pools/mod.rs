@@ -18,7 +18,6 @@ mod supply;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::feature_level;
 use bellows_types::pool::PROVIDER_TIMEOUT;
 use bellows_types::{Millis, Reason};
 
@@ -72,7 +71,7 @@ pub fn advance(ctx: &mut LeaderContext<'_>) {
 fn may_act(view: &ClusterView<'_>) -> bool {
     let is_leading =
         view.state.has_quorum && view.model.incarnation > 0 && !view.model.observing && !view.waits_for_id_skip();
-    is_leading && view.feature_level() >= feature_level::ELASTICITY && !view.may_miss_replicas()
+    is_leading && !view.may_miss_replicas()
 }
 
 fn list_if_due(ctx: &mut LeaderContext<'_>) {

@@ -10,7 +10,6 @@ use bellows_types::{AppId, AppSpec, Architecture, Bytes, CpuMilli, NodeId, Resou
 use super::servers::{ObservedServer, PoolServerState};
 use crate::context::ClusterView;
 use crate::input::NodeFacts;
-use crate::model::command::NodeState;
 use crate::state::node::Liveness;
 
 /// Bounds one packing to some tens of milliseconds.
@@ -89,9 +88,8 @@ impl<'a> Packing<'a> {
         for (node, status) in
             view.state.nodes().filter(|(_, status)| status.ever_heard && status.liveness != Liveness::Lost)
         {
-            let is_active = view.model.nodes.get(&node).is_some_and(|declared| declared.state == NodeState::Active);
             // A proposed step opens a draining node, or closes an active one.
-            let is_open = is_active != changing.contains(&node);
+            let is_open = view.is_schedulable(node) != changing.contains(&node) && !view.has_outdated_agent(node);
             if is_open {
                 bins.push(Bin { node: Some(node), free: status.free(), ..Bin::of_facts(&status.facts) });
             }
@@ -185,9 +183,7 @@ impl<'a> Packing<'a> {
         bin.is_open
             && spec.accepts_labels(bin.labels)
             && spec.runs_on(bin.architecture)
-            && status.is_none_or(|status| {
-                !status.facts.is_disk_full && spec.agent_capabilities().all(|name| status.facts.has(name))
-            })
+            && status.is_none_or(|status| !status.facts.is_disk_full)
     }
 
     fn count(&self, app: AppId, at: usize) -> u32 {

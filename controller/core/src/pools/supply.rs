@@ -130,7 +130,7 @@ impl<'a> PoolSupply<'a> {
         let suits = spec.resources.fits(&facts.capacity)
             && spec.accepts_labels(&facts.labels)
             && spec.runs_on(facts.architecture)
-            && spec.agent_capabilities().all(|name| facts.has(name));
+            && !view.is_outdated(facts);
         (!suits).then(|| {
             format!(
                 "server {key} lacked the size, labels, architecture or version that pool {} promises; correct its provider. The pool tries again after an hour", pool.name

@@ -10,7 +10,6 @@ use crate::ids::NodeId;
 use crate::plan::shutdown;
 use crate::state::node::Liveness;
 use crate::state::routes::{LinkPeer, NodeNotice};
-use bellows_types::capability::NODE_NOTICES;
 
 /// Each node checks the nodes with the next ids. Up to nine nodes all check each other; in a larger cluster the work grows with its size only.
 const MAX_PEERS: usize = 8;
@@ -63,7 +62,7 @@ fn send_notice(ctx: &mut LeaderContext<'_>, node: NodeId) {
     let draining = ctx.state.draining.contains(&node);
     let peers = peers_of(node, &ctx.state.route_changes.link_ring);
     let notice = NodeNotice { draining, peers, shutdown: shutdown::progress(&ctx.view(), node) };
-    let status = ctx.state.node_mut(node).filter(|status| status.facts.has(NODE_NOTICES));
+    let status = ctx.state.node_mut(node);
     let Some(session) = status.and_then(|status| status.session.as_mut()).filter(|session| session.live) else {
         return;
     };

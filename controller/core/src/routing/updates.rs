@@ -103,8 +103,14 @@ pub(super) fn refresh_terms(ctx: &mut LeaderContext<'_>, app: AppId) -> bool {
     let canary_share = declared.and_then(|declared| ctx.view().routed_canary_share(declared));
     let table = ctx.state.apps.get_mut(&app).and_then(|status| status.routes.as_mut());
     let Some(table) = table else { return false };
-    let same = table.terms == terms && table.waiting == waiting && table.starting == starting && declared.is_some();
+    let target = declared.and_then(|declared| declared.current.spec.requests_per_replica());
+    let same = table.terms == terms
+        && table.target == target
+        && table.waiting == waiting
+        && table.starting == starting
+        && declared.is_some();
     (table.terms, table.waiting) = (terms, waiting);
+    table.target = target;
     table.starting = starting;
     std::mem::replace(&mut table.canary_share, canary_share) != canary_share || !same
 }
@@ -139,6 +145,7 @@ pub(super) fn route_update(view: &ClusterView<'_>, app: AppId, whole: bool, ids:
     let table = status.routes.as_ref()?;
     let mut update = RouteUpdate { app, version: table.version, whole, ..RouteUpdate::default() };
     (update.terms, update.waiting) = (table.terms.clone(), table.waiting.clone());
+    update.target = table.target;
     update.starting = table.starting;
     update.canary_share = table.canary_share;
     update.removed = !view.model.apps.contains_key(&app);

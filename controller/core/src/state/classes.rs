@@ -22,8 +22,6 @@ pub struct ClassKey {
     /// Set for the class of one app.
     pub app: Option<AppId>,
     pub volume_node: Option<NodeId>,
-    /// That agents need for the spec.
-    pub capabilities: Vec<&'static str>,
     /// Which of them the image has.
     pub architectures: [bool; Architecture::ALL.len()],
 }

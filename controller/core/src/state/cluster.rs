@@ -5,9 +5,8 @@
 mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use bellows_types::{Reason, feature_level};
+use bellows_types::Reason;
 use serde::Serialize;
 
 use super::app::AppStatus;
@@ -68,9 +67,6 @@ pub struct ClusterState {
     /// Counter of the last replica id.
     pub last_replica: u64,
     pub node_names: NodeNames,
-    /// Nodes with the same capabilities share one set. It is 3 KiB, and placement reads it for each node.
-    #[serde(skip)]
-    capability_sets: BTreeSet<Arc<BTreeSet<String>>>,
     /// By node id. Each restore leaves a gap of some thousand ids.
     nodes: Vec<Option<Box<NodeStatus>>>,
     /// The ids in `nodes`, ascending.
@@ -127,8 +123,6 @@ pub struct ClusterState {
     pub terminations_recorded_at: Timestamp,
     /// Age from which a replica's use is part of its node's measurement.
     pub measured_after: Millis,
-    /// See `Config::feature_level`.
-    pub offered_feature_level: u32,
     pub volumes: VolumeStatus,
     pub operations: OperationsStatus,
     pub certificates: CertificatesStatus,
@@ -166,7 +160,6 @@ impl ClusterState {
             has_quorum: true,
             last_replica: 0,
             node_names: NodeNames::default(),
-            capability_sets: BTreeSet::new(),
             nodes: Vec::new(),
             node_ids: Vec::new(),
             replicas: ReplicaStore::default(),
@@ -200,7 +193,6 @@ impl ClusterState {
             unrecorded_terminations: Vec::new(),
             terminations_recorded_at: Timestamp(0),
             measured_after,
-            offered_feature_level: feature_level::LATEST,
             volumes: VolumeStatus::default(),
             operations: OperationsStatus::default(),
             certificates: CertificatesStatus::default(),
@@ -244,16 +236,6 @@ impl ClusterState {
             self.node_ids.insert(position, id);
         }
         self.node_changed(id);
-    }
-
-    /// Replaces the set by an equal one of another node, if there is one.
-    pub fn share_capabilities(&mut self, capabilities: &mut Arc<BTreeSet<String>>) {
-        if let Some(shared) = self.capability_sets.get(capabilities) {
-            *capabilities = shared.clone();
-        } else {
-            self.capability_sets.retain(|set| Arc::strong_count(set) > 1);
-            self.capability_sets.insert(capabilities.clone());
-        }
     }
 
     /// Drops a node. Its replicas must have been removed before.

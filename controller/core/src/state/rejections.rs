@@ -18,8 +18,8 @@ pub enum Filter {
     NotUp,
     /// The image has no manifest for this architecture, which is the node's.
     Architecture(Architecture),
-    /// Its agent would ignore a field of the spec.
-    OldAgent,
+    /// See `ClusterView::has_outdated_agent`.
+    OutdatedAgent,
     /// Index of the constraint that its labels do not meet.
     Constraint(usize),
     DiskFull,

@@ -23,8 +23,7 @@ pub struct ReleaseCheck {
     pub compared_failures: u64,
     /// The results of the previous revision since `compared_since`.
     pub of_previous: OutcomeCounts,
-    /// Why its rollout was stopped. This takes effect before the log has it, and also below the feature level that can
-    /// store it.
+    /// Why its rollout was stopped. This takes effect before the log has it.
     pub stopped: Option<String>,
     /// A phase that is not committed yet, and when it was last proposed.
     pub proposed: Option<(RolloutPhase, Timestamp)>,

@@ -288,7 +288,7 @@ mod tests {
         let at_owners = [(0, 78), (50, 40), (600, 66), (900, 66), (1_100, 66)];
         assert_eq!(at_owners.map(|(now, sum)| counts.in_flight(Timestamp(now), sum)), [40, 40, 40, 40, 66]);
         counts.ingresses.insert(NodeId(2), IngressCounts::default());
-        assert_eq!(counts.in_flight(Timestamp(1_200), 7), 7, "an agent of an earlier release");
+        assert_eq!(counts.in_flight(Timestamp(1_200), 7), 7, "an agent without counters");
     }
 
     #[test]

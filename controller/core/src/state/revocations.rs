@@ -11,7 +11,7 @@ use crate::model::revocations::Revocation;
 pub struct RevocationsStatus {
     /// Entries that nodes have reported and that are not in the log yet, by id.
     pub lacking: BTreeMap<String, Revocation>,
-    /// Of the agents that keep a list. Agents of earlier releases do not.
+    /// Of the connected agents.
     pub copies: BTreeMap<NodeId, NodeCopy>,
     /// The version that all of `copies` are known to have, or 0.
     pub distributed: u64,

@@ -81,8 +81,10 @@ pub struct RouteUpdate {
     pub version: u64,
     /// Replicas that are not named are gone.
     pub whole: bool,
-    /// Limits, target and hold limits.
+    /// The limit and the hold limits.
     pub terms: Traffic,
+    /// See `AppSpec::requests_per_replica`.
+    pub target: Option<u32>,
     /// New and changed replicas.
     pub replicas: Vec<RouteReplica>,
     pub gone: Vec<ReplicaId>,
@@ -147,6 +149,8 @@ pub struct RouteTable {
     #[serde(serialize_with = "crate::pairs::serialize")]
     pub replicas: BTreeMap<ReplicaId, RouteStatus>,
     pub terms: Traffic,
+    /// See `AppSpec::requests_per_replica`.
+    pub target: Option<u32>,
     pub waiting: String,
     pub starting: u32,
     pub canary_share: Option<Permille>,

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use bellows_types::app::{CertificateScope, CertificateSource};
-use bellows_types::capability::ROUTE_CERTIFICATES;
 use bellows_types::{Reason, Timestamp};
 
 use super::View;
@@ -65,10 +64,7 @@ impl View<'_> {
         rows.sort_by_key(|row| std::cmp::Reverse(row.condition));
         let mut texts = rows.into_iter().map(|row| row.text);
         let answer = texts.next()?;
-        let too_old =
-            self.state()?.nodes().filter(|(_, status)| status.ever_heard && !status.facts.has(ROUTE_CERTIFICATES));
-        let upgrade = |(node, _)| format!("the agent of {} is too old to serve them; upgrade it", self.node_name(node));
-        Some(Answer::new("Which certificates do its routes have?", answer, texts.chain(too_old.map(upgrade)).collect()))
+        Some(Answer::new("Which certificates do its routes have?", answer, texts.collect()))
     }
 }
 

@@ -6,7 +6,6 @@ use crate::model::pools::ServerPhase;
 use crate::plan::retire::drain_deadline;
 use crate::state::pools::DeliveredServer;
 use bellows_types::NodeId;
-use bellows_types::feature_level;
 use bellows_types::pool::{HourlyPrice, PoolSpec};
 
 use super::View;
@@ -17,8 +16,6 @@ use crate::state::pools::{PoolStatus, UnneededKind};
 
 /// A cloud's list may lag behind.
 const LISTED_WITHIN: bellows_types::Millis = bellows_types::Millis(30_000);
-const NEEDS_UPGRADE: &str =
-    "pools need feature level 7; upgrade all controllers, and start them without --feature-level";
 const NEEDS_RESUME: &str = "no server is deleted since a backup was restored; adopt the nodes of `bellows orphan ls`, then run `bellows pool resume`";
 
 #[derive(Clone, Debug, Default)]
@@ -178,7 +175,6 @@ fn problems(view: &ClusterView<'_>, pool: &PoolStatus, servers: &[ObservedServer
     };
     let omitted = servers.iter().find(is_omitted);
     let all = [
-        (view.feature_level() < feature_level::ELASTICITY).then(|| NEEDS_UPGRADE.to_owned()),
         pool.list_error
             .as_ref()
             .map(|error| with_advice(error, "repair the provider, because no server is deleted meanwhile")),

@@ -138,6 +138,8 @@ pub struct NodeRow {
     pub architecture: Option<bellows_types::Architecture>,
     /// Empty if other nodes cannot reach it.
     pub link_address: String,
+    /// See `ClusterView::has_outdated_agent`.
+    pub is_outdated: bool,
 }
 
 impl<'a> View<'a> {
@@ -305,6 +307,7 @@ impl<'a> View<'a> {
             version: status.facts.version.clone(),
             architecture: status.ever_heard.then_some(status.facts.architecture),
             link_address: status.facts.ingress.clone(),
+            is_outdated: self.cluster().is_some_and(|cluster| cluster.has_outdated_agent(id)),
         })
     }
 }

@@ -10,7 +10,6 @@ use crate::placement::filters::{has_reached_max_per_node, out_of_service};
 use crate::placement::measured::{UnusedMemoryFilter, limit_warning, placed_resources};
 use crate::plan::standby::{missing, refill_obstacle, target};
 use crate::state::app::AppStatus;
-use crate::state::rejections::Filter;
 use crate::state::replica::{Replica, ReplicaRole};
 use bellows_types::app::{Scale, StandbyMode};
 use bellows_types::reason::count;
@@ -155,9 +154,6 @@ impl<'a> View<'a> {
     fn unplaced_start_cause(&self, declared: &App, status: &AppStatus) -> Option<String> {
         let (cluster, spec) = (self.cluster()?, &declared.serving().spec);
         let nodes = || cluster.state.nodes().map(|(node, _)| node);
-        let old = nodes().find(|node| out_of_service(&cluster, *node, spec) == Some(Filter::OldAgent));
-        let old =
-            old.map(|node| format!("the agent of {} is too old for this app (upgrade it), and ", self.node_name(node)));
         let usable = || nodes().filter(|node| out_of_service(&cluster, *node, spec).is_none());
         let cause = if usable().next().is_none() {
             "no node is in service and meets the app's constraints (`bellows nodes`)".to_owned()
@@ -176,7 +172,7 @@ impl<'a> View<'a> {
                 expected.unwrap_or_default()
             )
         };
-        Some(old.unwrap_or_default() + &cause)
+        Some(cause)
     }
 
     fn suggest_standby(&self, declared: &App, status: &AppStatus) -> Option<Answer> {

@@ -1,13 +1,12 @@
 //! Renewals and changes of roles keep credentials, and give no account more than its creator has.
 
-use bellows_core::Config;
 use bellows_core::ids::Token;
 use bellows_core::input::{Input, Request, Requester};
 use bellows_core::model::access::{AccessChange, Account};
 use bellows_core::model::account_update::AccountUpdate;
 use bellows_core::model::command::Outcome;
 use bellows_core::model::grant::AccessRole::{self, Admin, Deployer, Viewer};
-use bellows_types::{Millis, Timestamp, feature_level};
+use bellows_types::{Millis, Timestamp};
 
 use crate::accounts::{add, may, token, user, with_users};
 use crate::support::TestCluster;
@@ -134,13 +133,4 @@ fn a_token_that_was_admitted_before_its_creator_was_lowered_is_refused() {
     let by = Requester::Operator("admin".to_owned());
     cluster.step(Input::Request { token: Token(1_000), by, key: String::new(), request: set_role("ann", Viewer) });
     assert_refused(cluster, "ann", add(token("ci", Deployer, "default")), "has the role viewer");
-}
-
-#[test]
-fn nothing_is_stored_that_a_controller_of_the_previous_level_cannot_read() {
-    let cluster = &mut TestCluster::new(Config { feature_level: feature_level::OBSERVABILITY, ..Config::default() });
-    cluster.accept(add(user("ann", Deployer, "default")));
-    assert_refused(cluster, "admin", set_role("ann", Viewer), "needs feature level 11");
-    cluster.accept(revoke("ann", false));
-    assert_eq!(cluster.core.model().access.revocations, Default::default());
 }

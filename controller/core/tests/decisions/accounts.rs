@@ -130,7 +130,6 @@ fn a_tenant_cannot_listen_on_a_port_of_bellows_or_of_the_system() {
 fn restart_with_ports(cluster: &mut TestCluster, node: NodeId, ports: NodePorts) {
     cluster.disconnect(node);
     let facts = &mut cluster.agents.entry(node).or_default().facts;
-    facts.proven_apps = Some(Vec::new());
     facts.ports = ports;
     cluster.connect(node);
     cluster.run(Millis(3_000));
@@ -143,7 +142,11 @@ fn a_new_leader_keeps_tenants_from_the_ports_of_a_node_that_is_down() {
     restart_with_ports(cluster, up, NodePorts { http: vec![80], ..NodePorts::default() });
     let ports = NodePorts { http: vec![9000], tls: vec![9443], on_demand_tls: None, reserved: vec![9401] };
     restart_with_ports(cluster, down, ports);
-    assert_eq!(cluster.core.model().nodes[&down].ports, NodePorts::default(), "an earlier release can read the log");
+    assert_eq!(
+        cluster.core.model().nodes[&down].ports,
+        NodePorts::default(),
+        "a cluster without accounts stores no ports"
+    );
     cluster.accept(add(user("ann", Deployer, "default")));
     cluster.run(Millis(1_500));
     cluster.disconnect(down);
@@ -230,11 +233,7 @@ fn the_first_account_waits_for_agents_that_keep_proofs() {
 fn a_node_cannot_claim_a_replica_or_make_one_up() {
     for (has_new_leader, id_offset) in [(false, 0), (false, 7), (true, 0), (true, 7)] {
         let mut cluster = with_users();
-        let join = |cluster: &mut TestCluster, name| -> NodeId {
-            let node = cluster.join(name, resources(4_000, 1_024), Default::default());
-            cluster.agents.entry(node).or_default().facts.proven_apps = Some(Vec::new());
-            node
-        };
+        let join = |cluster: &mut TestCluster, name| cluster.join(name, resources(4_000, 1_024), Default::default());
         let owner = join(&mut cluster, "owner");
         cluster.accept(apply(app("web", 1)));
         cluster.run(Millis(3_000));

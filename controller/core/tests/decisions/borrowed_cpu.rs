@@ -3,7 +3,6 @@
 use bellows_core::input::Request;
 use bellows_core::model::command::MetricUpdate;
 use bellows_types::app::{MetricSource, MetricValue};
-use bellows_types::capability::RANKS;
 use bellows_types::{AppSpec, Millis};
 
 use crate::jobs::exit;
@@ -25,20 +24,15 @@ fn fully_reserved() -> TestCluster {
 }
 
 #[test]
-fn a_first_replica_borrows_cpu_unless_the_agent_is_too_old() {
-    for (is_old, expected) in [(false, 1), (true, 0)] {
-        let mut cluster = TestCluster::new(Default::default());
-        cluster.join("n1", resources(1_000, 8_192), Default::default());
-        std::sync::Arc::make_mut(&mut cluster.agents.entry(NODE).or_default().facts.capabilities)
-            .retain(|name| !is_old || name != RANKS);
-        cluster.disconnect(NODE);
-        cluster.request(apply(app("fixed", 2)));
-        cluster.run(Millis(3_000));
-        let web = hungry(&mut cluster, "web", 500);
-        assert_eq!(counts(&cluster, [cluster.app("fixed"), web]), [2, expected]);
-        let node = format!("{:?}", cluster.core.view().explain_node(NODE));
-        assert_eq!(node.contains("500m CPU more is reserved than it has"), !is_old, "{node}");
-    }
+fn a_first_replica_borrows_cpu() {
+    let mut cluster = TestCluster::new(Default::default());
+    cluster.join("n1", resources(1_000, 8_192), Default::default());
+    cluster.request(apply(app("fixed", 2)));
+    cluster.run(Millis(3_000));
+    let web = hungry(&mut cluster, "web", 500);
+    assert_eq!(counts(&cluster, [cluster.app("fixed"), web]), [2, 1]);
+    let node = format!("{:?}", cluster.core.view().explain_node(NODE));
+    assert!(node.contains("500m CPU more is reserved than it has"), "{node}");
 }
 
 #[test]

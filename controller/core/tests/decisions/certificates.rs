@@ -11,7 +11,6 @@ use bellows_core::model::command::Outcome;
 use bellows_core::model::secrets::{CertificateFacts, CertificateReading};
 use bellows_core::task::{AcmeResult, AcmeStep, HttpChallenge, Task, TaskResult};
 use bellows_types::app::{CertificateSource, Route};
-use bellows_types::feature_level;
 use bellows_types::{AppSpec, Millis, Timestamp};
 
 use crate::support::TestCluster;
@@ -389,14 +388,6 @@ fn a_secret_is_checked_served_and_replaced_without_a_revision() {
     cluster.now = Timestamp(91 * DAY);
     cluster.run(Millis(100));
     assert!(cluster.certificate_reason().contains("expired at"), "{}", cluster.certificate_reason());
-}
-
-#[test]
-fn a_lower_feature_level_stores_neither_certificates_nor_settings() {
-    let mut cluster = TestCluster::new(Config { feature_level: feature_level::AUTO_DEFAULTS, ..Config::default() });
-    for request in [apply(site("default", "web", HOST, "auto")), settings(None, Some("ops@example.org"))] {
-        assert!(refusal(&mut cluster, request).contains("feature level 5"));
-    }
 }
 
 #[test]

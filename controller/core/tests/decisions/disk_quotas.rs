@@ -6,7 +6,7 @@ use bellows_core::input::Request;
 use bellows_core::model::access::AccessChange;
 use bellows_core::model::quota::QuotaLimits;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
-use bellows_types::{Bytes, Millis, feature_level};
+use bellows_types::{Bytes, Millis};
 
 use crate::jobs::{attempts, run_request};
 use crate::support::TestCluster;
@@ -214,11 +214,4 @@ fn a_run_waits_until_an_image_is_removed() {
     cluster.accept(remove_image("@default/old"));
     cluster.run(Millis(5_000));
     assert_eq!(attempts(&cluster).len(), 1);
-}
-
-#[test]
-fn controllers_that_would_drop_a_disk_quota_refuse_it() {
-    let mut cluster = TestCluster::new(Config { feature_level: feature_level::ROLLOUTS - 1, ..Config::default() });
-    let outcome = format!("{:?}", cluster.request(quota(1)));
-    assert!(outcome.contains("needs feature level 11"), "{outcome}");
 }

@@ -99,7 +99,7 @@ fn an_app_keeps_its_room_while_its_volume_is_restored() {
         let outcome = cluster.request(Request::RestoreVolume { key, node: None, size, upload: 1 });
         assert!(matches!(outcome, Some(Outcome::Operation { .. })), "{outcome:?}");
         let (upload, _) = cluster.tasks.pop_first().expect("the node waits for the data");
-        cluster.step(Input::TaskEnded { id: upload, result: TaskResult::Sized(size) });
+        cluster.step(Input::TaskEnded { id: upload, result: TaskResult::Done });
         cluster.run(Millis(8_000));
         assert_eq!(running(&cluster, "one"), 0);
         disturb(&mut cluster);
@@ -392,7 +392,7 @@ fn an_app_starts_in_its_own_room_while_an_equal_waits_for_a_preempted_worker() {
             let (key, size) = ("default/data".to_owned(), Bytes(32 << 20));
             cluster.request(Request::RestoreVolume { key, node: None, size, upload: 1 });
             let (upload, _) = cluster.tasks.pop_first().expect("the node waits for the data");
-            cluster.step(Input::TaskEnded { id: upload, result: TaskResult::Sized(size) });
+            cluster.step(Input::TaskEnded { id: upload, result: TaskResult::Done });
             cluster.run(Millis(8_000));
             set_file(cluster, NODE, Some(cluster.core.model().volumes["default/data"].generation));
         },

@@ -5,7 +5,7 @@ use bellows_core::ids::NodeId;
 use bellows_core::input::Request;
 use bellows_core::model::command::Outcome;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
-use bellows_types::{Bytes, Millis, feature_level};
+use bellows_types::{Bytes, Millis};
 
 use crate::restored_volumes::{apply_with_new_volume, db};
 use crate::support::TestCluster;
@@ -211,13 +211,4 @@ fn an_existing_app_keeps_its_accounting_until_it_is_changed() {
     cluster.run(Millis(20_000));
     assert_eq!(reserved(&cluster, "web"), [460]);
     assert_eq!(cluster.running(cluster.app("web")), first);
-}
-
-#[test]
-fn nothing_is_measured_below_the_feature_level() {
-    let mut cluster = TestCluster::new(Config { feature_level: feature_level::OBSERVABILITY, ..Config::default() });
-    cluster.join("n1", resources(8_000, 1_000), Default::default());
-    start_using(&mut cluster, undeclared("web", 1), 400);
-    assert_eq!(reserved(&cluster, "web"), [64]);
-    assert_eq!(cluster.core.model().apps[&cluster.app("web")].memory_peak, None);
 }

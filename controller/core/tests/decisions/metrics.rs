@@ -1,7 +1,5 @@
 //! Apps scale on metrics that agents read, or that clients push.
 
-mod earlier_releases;
-
 use bellows_core::Config;
 use bellows_core::ids::{AppId, NodeId};
 use bellows_core::input::{Input, Request};

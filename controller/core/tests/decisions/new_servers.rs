@@ -26,8 +26,8 @@ fn join(cluster: &mut TestCluster, name: &str, disk: u64) {
 
 fn change_disk(cluster: &mut TestCluster, node: NodeId, change: impl FnOnce(&mut VolumeReport)) {
     let agent = cluster.agents.get_mut(&node).expect("it joined");
-    change(agent.facts.volumes.get_or_insert_default());
-    let (session, report) = (agent.session.expect("it is connected"), agent.facts.volumes.clone().unwrap_or_default());
+    change(&mut agent.facts.volumes);
+    let (session, report) = (agent.session.expect("it is connected"), agent.facts.volumes.clone());
     cluster.step(Input::Volumes { node, session, report });
     cluster.run(Millis(100));
 }

@@ -6,7 +6,6 @@ use bellows_core::input::Request;
 use bellows_core::model::command::NodeState;
 use bellows_types::Millis;
 use bellows_types::app::{AppSpec, DisruptionBudget, WhenFull};
-use bellows_types::feature_level;
 
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, resources, spread};
@@ -78,13 +77,9 @@ fn a_new_node_is_filled_with_the_fewest_moves_and_replacements_come_first() {
 }
 
 #[test]
-fn an_upgraded_cluster_only_shows_its_moves_until_it_is_turned_on() {
-    let (mut cluster, _) =
-        two_nodes_with(app("web", 12), Config { feature_level: feature_level::STANDBY, ..Config::default() });
-    let (index, model) = (cluster.core.applied(), Box::new(cluster.core.model().clone()));
-    cluster.core = bellows_core::Core::with_rules(Config::default(), *cluster.core.rules());
-    cluster.step(bellows_core::input::Input::Restored { index, model });
-    cluster.elect_leader();
+fn moves_are_only_shown_while_rebalancing_is_off() {
+    let (mut cluster, _) = two_nodes_with(app("web", 12), Config::default());
+    cluster.request(Request::SetRebalancing(false));
     join(&mut cluster, "n3");
     cluster.run(Millis(30_000));
     let planned = cluster.core.view().moves();

@@ -225,7 +225,7 @@ fn the_later_restore_has_the_higher_generations_whichever_incarnation_it_draws()
 }
 
 #[test]
-fn data_that_an_earlier_release_has_moved_after_the_backup_is_not_outdated() {
+fn data_of_generation_0_that_was_moved_after_the_backup_is_not_outdated() {
     let mut cluster = TestCluster::new(Config::default());
     let [recorded, holder] = ["n1", "n2"].map(|name| cluster.join(name, resources(1_000, 1_000), BTreeMap::new()));
     let (key, mut copy) = ("default/db", (cluster.core.applied(), cluster.core.model().clone()));
@@ -238,7 +238,7 @@ fn data_that_an_earlier_release_has_moved_after_the_backup_is_not_outdated() {
         for (node, agent) in &mut cluster.agents {
             agent.silent = is_recorded_silent && *node == recorded;
             let files = holders.contains(node).then(|| file.clone()).into_iter().collect();
-            agent.facts.volumes = Some(VolumeReport { files, ..VolumeReport::default() });
+            agent.facts.volumes = VolumeReport { files, ..VolumeReport::default() };
         }
         restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });
         assert_eq!(cluster.core.view().cluster().expect("it leads").is_outdated_on(key, holder), is_outdated);

@@ -58,7 +58,7 @@ pub fn set_file(cluster: &mut TestCluster, node: NodeId, generation: Option<Volu
 pub fn report_files(cluster: &mut TestCluster, node: NodeId, files: Vec<HeldVolume>) {
     let report = VolumeReport { files, room: Bytes(1 << 30), problem: None };
     let agent = cluster.agents.get_mut(&node).expect("it joined");
-    agent.facts.volumes = Some(report.clone());
+    agent.facts.volumes = report.clone();
     if let Some(session) = agent.session {
         cluster.step(Input::Volumes { node, session, report });
     }
@@ -74,7 +74,7 @@ pub fn apply_with_new_volume(cluster: &mut TestCluster, spec: AppSpec) {
     let recorded = cluster.core.model().volumes[KEY].generation;
     set_file(cluster, HOME, Some(recorded));
     let (creation, _) = cluster.tasks.pop_first().expect("the volume is being created");
-    cluster.step(Input::TaskEnded { id: creation, result: TaskResult::Sized(SIZE) });
+    cluster.step(Input::TaskEnded { id: creation, result: TaskResult::Done });
 }
 
 /// Returns a cluster in which `db` has worked on `HOME`, and `AWAY` has just fallen silent.

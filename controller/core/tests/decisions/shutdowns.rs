@@ -8,7 +8,7 @@ use bellows_core::model::pools::{PoolChange, PoolStep};
 use bellows_types::app::{AppSpec, DisruptionBudget};
 use bellows_types::pool::PoolSpec;
 use bellows_types::report::ShutdownProgress;
-use bellows_types::{Millis, Resources, feature_level};
+use bellows_types::{Millis, Resources};
 
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, resources, scale};
@@ -152,15 +152,6 @@ fn an_earlier_deadline_wins() {
     let deadline = cluster.now + Millis(20_000);
     set_state(&mut cluster, NodeState::Draining { deadline });
     assert_eq!(seconds_left(&cluster), 20);
-}
-
-#[test]
-fn a_cluster_below_the_feature_level_stores_no_notice() {
-    let mut cluster = TestCluster::new(Config { feature_level: feature_level::ROLLOUTS - 1, ..Config::default() });
-    cluster.join("n1", resources(1_000, 1_024), Default::default());
-    announce(&mut cluster, LEAVING, 60);
-    cluster.run(Millis(3_000));
-    assert_eq!(state(&cluster), NodeState::Active);
 }
 
 /// Returns a cluster with a full fixed node, and a server of the pool that runs `on_server` more replicas.

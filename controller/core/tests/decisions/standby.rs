@@ -8,7 +8,6 @@ use bellows_core::Config;
 use bellows_core::ids::{AppId, NodeId, ReplicaId};
 use bellows_core::view::settled::Settled;
 use bellows_types::app::{AppSpec, Autoscaling, Scale, ScalingPolicy, StandbyMode, WhenFull};
-use bellows_types::feature_level;
 use bellows_types::report::StandbyState::{self, Awake, NoRoom, SwappedOut, WaitingForRoom, WaitingForStops};
 use bellows_types::units::{Bytes, Millis};
 
@@ -423,35 +422,6 @@ fn explain_suggests_standby_after_a_request_has_waited_for_a_slow_start() {
         let text = explanation(&cluster, web);
         assert_eq!(text.contains("Would standby replicas help?"), is_suggested, "{text}");
     }
-}
-
-#[test]
-fn a_lower_feature_level_refuses_standby() {
-    let mut cluster = TestCluster::new(Config { feature_level: feature_level::CERTIFICATES, ..Config::default() });
-    cluster.request(apply(spec("web", |_| {})));
-    assert!(cluster.notes.iter().any(|note| note.contains("it needs feature level 6")), "{:?}", cluster.notes);
-    assert!(cluster.core.model().apps.is_empty());
-}
-
-#[test]
-fn standby_is_added_to_an_app_only_after_the_upgrade_of_its_agents() {
-    let (mut cluster, web) = cluster_with(8, |bounds| bounds.standby.replicas = 0);
-    std::sync::Arc::make_mut(&mut cluster.agents.get_mut(&NODE).expect("it has joined").facts.capabilities)
-        .remove("standby");
-    cluster.connect(NODE);
-    cluster.run(Millis(1_000));
-    cluster.request(apply(spec("web", |_| {})));
-    assert!(cluster.notes.iter().any(|note| note.contains("node n1 is too old")), "{:?}", cluster.notes);
-    assert!(cluster.core.model().apps[&web].current.spec.standby().is_none());
-    cluster.request(apply(spec("new", |_| {})));
-    assert_eq!(cluster.core.model().apps.len(), 1, "no agent could run a new app");
-
-    cluster.agents.get_mut(&NODE).expect("it has joined").facts.capabilities = bellows_types::capability::all().into();
-    cluster.connect(NODE);
-    cluster.run(Millis(1_000));
-    cluster.request(apply(spec("web", |_| {})));
-    cluster.run(Millis(20_000));
-    assert_eq!(counts(&cluster, web), (0, 2));
 }
 
 #[test]

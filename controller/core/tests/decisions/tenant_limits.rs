@@ -4,7 +4,6 @@ use bellows_core::Config;
 use bellows_core::ids::NodeId;
 use bellows_core::model::access::AccessChange;
 use bellows_core::model::quota::QuotaLimits;
-use bellows_types::capability::TENANT_LIMITS;
 use bellows_types::{Bytes, ExitStatus, Millis};
 
 use crate::support::TestCluster;
@@ -43,19 +42,6 @@ fn each_session_gets_the_table_and_each_change_of_it() {
     assert_eq!(received(&mut cluster), [(Some(200), false)]);
     cluster.elect_leader();
     assert_eq!(received(&mut cluster), [(Some(200), false)]);
-}
-
-#[test]
-fn an_earlier_agent_gets_no_table() {
-    let mut cluster = running(1);
-    received(&mut cluster);
-    for agent in cluster.agents.values_mut() {
-        std::sync::Arc::make_mut(&mut agent.facts.capabilities).remove(TENANT_LIMITS);
-    }
-    cluster.elect_leader();
-    cluster.run(Millis(5_000));
-    set_quota(&mut cluster, 256);
-    assert_eq!(received(&mut cluster), []);
 }
 
 #[test]

@@ -74,7 +74,7 @@ impl PageView<'_> {
         let lines = match self.source.app_log(request, limit).await {
             Ok(log) => self.log_lines(log, start),
             // The form stays, so that the visitor can correct the pattern.
-            Err(status) if matches!(status.code(), Code::InvalidArgument | Code::Unimplemented) => {
+            Err(status) if status.code() == Code::InvalidArgument => {
                 html! { p.card.problem { (sentence(status.message())) } }
             }
             Err(status) => return Err(status),

@@ -66,7 +66,7 @@ impl QuotaState {
     fn tiles(&self) -> Markup {
         html! { dl.tiles {
             @for fill in self.fills() { (fill.tile()) }
-            @if let Some(highest) = self.limits.priority.or(self.limits.highest_priority()) { (tile("Priority", highest, "the highest allowed")) }
+            @if self.limits != QuotaLimits::default() { (tile("Priority", self.limits.highest_priority(), "the highest allowed")) }
         } }
     }
 }

@@ -21,7 +21,7 @@ fn with_links(text: &str, target: impl Fn(&str) -> Option<String>) -> Markup {
     }
 }
 
-/// Replaces `125‰` with `12.5 %`. Earlier releases stored reasons and events with shares in thousandths.
+/// Replaces `125‰` with `12.5 %`. Stored reasons and events may have shares in thousandths.
 pub(super) fn in_percent(text: &str) -> String {
     let convert = |part: &str| {
         let rest = part.strip_suffix('‰')?;

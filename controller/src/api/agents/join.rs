@@ -8,7 +8,7 @@ use bellows_types::wire::{InvalidField, check_text};
 use bellows_types::{ClusterRange, error_chain};
 use tonic::Status;
 
-use crate::auth::{CREDENTIAL_LIFE, hash_secret};
+use crate::auth::hash_secret;
 use crate::clock::wall_clock;
 use crate::convert::check_labels;
 use crate::driver::Query;
@@ -43,8 +43,7 @@ pub(crate) async fn join(services: &Services, request: wire::JoinRequest) -> Res
     let Outcome::Node { node } = accepted(services.driver.request(by.clone(), "", change).await?)? else {
         return Err(Status::internal("unexpected result of a join; please report this defect"));
     };
-    let life = if request.renews_certificate { services.certificate_life } else { CREDENTIAL_LIFE };
-    let certificate = services.identity.authority.node(node, &key, wall_clock(), life);
+    let certificate = services.identity.authority.node(node, &key, wall_clock(), services.certificate_life);
     let certificate_pem = certificate.map_err(|error| Status::internal(error_chain(&error)))?;
     let cluster = services.driver.membership(node).await?;
     tracing::info!(%node, name = request.name, "a node joined");

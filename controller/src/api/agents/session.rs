@@ -13,7 +13,7 @@ use bellows_core::input::{AgentIdentity, ImageReport};
 use bellows_core::model::revocations::RevocationList;
 use bellows_proto::node as wire;
 use bellows_types::wire::{InvalidField, check_text, convert_all, convert_required, truncated};
-use bellows_types::{AppId, Leadership, NodeId, SessionId};
+use bellows_types::{AppId, Leadership, NodeId, SessionId, feature_level};
 use tokio::sync::oneshot;
 use tonic::{Status, Streaming};
 use wire::from_agent::Body;
@@ -57,9 +57,7 @@ async fn run(
 ) -> Result<(), Status> {
     // Each agent has this task, so it keeps no room for what happens only once.
     let driver = services.driver.agent(node);
-    let Some((session, proven_apps)) = Box::pin(begin(services, &driver, node, stream, outbox)).await? else {
-        return Ok(());
-    };
+    let (session, proven_apps) = Box::pin(begin(services, &driver, node, stream, outbox)).await?;
     let result = tokio::select! {
         result = receive(services, &driver, node, session, proven_apps, stream) => result,
         () = closed.closed() => Ok(()), // the driver ended the session
@@ -68,14 +66,14 @@ async fn run(
     result
 }
 
-/// Returns the new session and the apps that the agent has proofs for, or `None` if it was refused.
+/// Returns the new session and the apps that the agent has proofs for.
 async fn begin(
     services: &Services,
     driver: &AgentSender,
     node: NodeId,
     stream: &mut Streaming<wire::FromAgent>,
     outbox: Outbox,
-) -> Result<Option<(SessionId, Option<Vec<AppId>>)>, Status> {
+) -> Result<(SessionId, Vec<AppId>), Status> {
     let open = match receive_open(stream).await {
         Ok(open) => open,
         Err(status) => {
@@ -83,12 +81,7 @@ async fn begin(
             return Err(status);
         }
     };
-    let proven_apps = open.assignments.map(|shown| services.identity.authority.proven_apps(node, &shown));
-    if proven_apps.is_none() && services.driver.access().state.requires_proofs() {
-        let text = "this agent is too old for a cluster with users or tokens; upgrade it".to_owned();
-        outbox.close(wire::Refusal { text, retry: true, ..Default::default() });
-        return Ok(None);
-    }
+    let proven_apps = services.identity.authority.proven_apps(node, &open.assignments.unwrap_or_default());
     // A new agent has no fence.
     let obeyed = Leadership {
         fence: open.fence.map(Into::into).unwrap_or_default(),
@@ -99,7 +92,7 @@ async fn begin(
     let agent = AgentIdentity { machine: open.machine, boot: open.boot, instance: open.instance, name: open.name };
     let connecting = AgentMessage::Connecting { node, agent, obeyed, outbox, session: reply };
     driver.send(connecting).await?;
-    Ok(Some((session.await.map_err(|_| stopping())?, proven_apps)))
+    Ok((session.await.map_err(|_| stopping())?, proven_apps))
 }
 
 async fn receive_open(stream: &mut Streaming<wire::FromAgent>) -> Result<wire::Open, Status> {
@@ -123,7 +116,7 @@ async fn receive(
     driver: &AgentSender,
     node: NodeId,
     session: SessionId,
-    mut proven_apps: Option<Vec<AppId>>,
+    mut proven_apps: Vec<AppId>,
     stream: &mut Streaming<wire::FromAgent>,
 ) -> Result<(), Status> {
     loop {
@@ -133,12 +126,20 @@ async fn receive(
             Ok(None) => {}
             Ok(Some(mut message)) => {
                 if let AgentMessage::Hello { facts, .. } = &mut message {
-                    facts.proven_apps = proven_apps.take();
+                    facts.proven_apps = std::mem::take(&mut proven_apps);
+                    if let Err(error) = feature_level::check("the agent", facts.feature_level) {
+                        return room.send(AgentMessage::Refused {
+                            node,
+                            session,
+                            reason: error.to_string(),
+                            retry: true,
+                        });
+                    }
                 }
                 room.send(message)?;
             }
             Err(error) => {
-                room.send(AgentMessage::Invalid { node, session, reason: error.to_string() })?;
+                room.send(AgentMessage::Refused { node, session, reason: error.to_string(), retry: false })?;
                 return Err(error.into());
             }
         }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 pub(crate) use audit::{AuditEntry, credential_label, is_refusal, spread_audit_records};
-use bellows_client::{EXPIRY_WARNING_MS, WARNING_HEADER};
+use bellows_client::{EXPIRY_WARNING_MS, WARNING_HEADER, handshake};
 use bellows_core::model::access::Account;
 use bellows_core::model::grant::{AccessAction, AccessTarget};
 use bellows_types::Timestamp;
@@ -89,6 +89,9 @@ impl Gate {
             return Ok(download(&self.services, &head).await);
         }
         let connection = connection_of(&head.extensions)?.clone();
+        if head.uri.path() == handshake::PATH && connection.holder().is_some() {
+            return Ok(handshake::answer(&head.headers));
+        }
         let (service, method) =
             head.uri.path().strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();
         let mut call = GatedCall {

@@ -1,6 +1,5 @@
 //! Where a call comes from, and how a follower tells that to the leader.
 
-use bellows_core::model::access::FIRST_ADMIN;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 use tonic::Status;
@@ -8,9 +7,9 @@ use tonic::Status;
 use crate::auth::{Caller, CallerConnection, bearer_account, member_of};
 use crate::services::Services;
 
-/// Marks a forwarded call. Leaders of earlier releases give all rights to the name in it, so it is empty except for the first admin.
+/// Marks a forwarded call.
 pub(crate) const FORWARDED_HEADER: &str = "bellows-forwarded-for";
-/// `VIA ADDRESS [ACCOUNT]`. Followers of earlier releases do not send it.
+/// `VIA ADDRESS [ACCOUNT]`.
 const ORIGIN_HEADER: &str = "bellows-origin";
 
 #[derive(Clone)]
@@ -36,18 +35,17 @@ impl CallOrigin {
         connection: &CallerConnection,
         head: &Parts,
     ) -> Result<(), Status> {
-        let Some(name) = head.headers.get(FORWARDED_HEADER) else {
+        if !head.headers.contains_key(FORWARDED_HEADER) {
             self.caller = bearer_account(&head.headers, connection)?.map(Caller::Account).or(self.caller.take());
             return Ok(());
-        };
+        }
         let (id, key) = member_of(&head.extensions)?;
         services.peers.require_member(id, &key)?;
         let mut words =
             head.headers.get(ORIGIN_HEADER).and_then(|text| text.to_str().ok()).unwrap_or_default().split(' ');
         self.via = if words.next() == Some("http") { "http" } else { "grpc" };
         self.address = words.next().unwrap_or(&self.address).to_owned();
-        self.caller =
-            if name.is_empty() { words.next() } else { Some(FIRST_ADMIN) }.map(|id| Caller::Account(id.to_owned()));
+        self.caller = words.next().map(|id| Caller::Account(id.to_owned()));
         self.is_forwarded = true;
         Ok(())
     }
@@ -56,7 +54,7 @@ impl CallOrigin {
         let value = |text: &str| HeaderValue::try_from(text).map_err(|error| Status::internal(error.to_string()));
         let account = self.account().unwrap_or_default();
         headers.remove(http::header::AUTHORIZATION);
-        headers.insert(FORWARDED_HEADER, value(&hex::encode(if account == FIRST_ADMIN { account } else { "" }))?);
+        headers.insert(FORWARDED_HEADER, HeaderValue::from_static(""));
         headers.insert(ORIGIN_HEADER, value(format!("{} {} {account}", self.via, self.address).trim_end())?);
         Ok(())
     }

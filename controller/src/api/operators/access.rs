@@ -160,7 +160,6 @@ fn note(by: &ApiCall, account: &Account) {
 impl Services {
     pub(crate) async fn change_access(&self, by: &ApiCall, change: AccessChange) -> Result<(), Status> {
         self.preview(by, "", change.clone().into()).await?;
-        self.group.lock_out_first_release().await?;
         self.request(by, "", change.into()).await.map(drop)
     }
 

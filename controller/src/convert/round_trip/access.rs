@@ -12,7 +12,7 @@ use crate::convert::access::{access_change_from_log, access_change_to_log};
 use crate::convert::{model_from_log, model_to_log};
 
 #[test]
-fn every_field_is_restored_in_a_format_that_earlier_releases_reject() {
+fn every_field_is_restored() {
     let text = str::to_owned;
     let grant = Grant {
         role: AccessRole::Deployer,
@@ -71,21 +71,19 @@ fn every_field_is_restored_in_a_format_that_earlier_releases_reject() {
     };
     let model = Model { access, ..Model::default() };
     let stored = model_to_log(&model);
-    assert_eq!(stored.format, 8);
     assert_eq!(model_from_log(stored).expect("just converted"), model);
 }
 
 #[test]
-fn a_disk_quota_needs_the_newest_format() {
+fn a_disk_quota_is_restored() {
     let quotas = [("shop".to_owned(), QuotaLimits { disk: Some(Bytes(5)), ..QuotaLimits::default() })].into();
     let model = Model { access: AccessState { version: 1, quotas, ..AccessState::default() }, ..Model::default() };
     let stored = model_to_log(&model);
-    assert_eq!(stored.format, 10);
     assert_eq!(model_from_log(stored).expect("just converted"), model);
 }
 
 #[test]
-fn revocations_are_restored_in_a_format_that_version_0_3_rejects() {
+fn revocations_are_restored() {
     let text = str::to_owned;
     let entry = Revocation {
         id: text("id"),
@@ -112,7 +110,6 @@ fn revocations_are_restored_in_a_format_that_version_0_3_rejects() {
     ] {
         let model = Model { access, ..Model::default() };
         let stored = model_to_log(&model);
-        assert_eq!(stored.format, 10);
         assert_eq!(model_from_log(stored).expect("just converted"), model);
     }
 }

@@ -28,7 +28,7 @@ use proptest::prelude::*;
 use prost::Message as _;
 
 use self::acme::{acme_change, acme_state};
-use self::operations::{change_of_level_3, operation, volume, volume_file};
+use self::operations::{change_of_operations, operation, volume, volume_file};
 use self::specs::{labels, spec, text, word};
 use super::{command_from_log, command_to_log, model_from_log, model_to_log};
 
@@ -98,8 +98,9 @@ fn change() -> impl Strategy<Value = Change> {
         vec(gone(), 0..4).prop_map(|ended| Change::RecordEnded { ended }),
         any::<(u32, u32)>()
             .prop_map(|(app, number)| Change::RecordGood { app: AppId(app), revision: RevisionNumber(number) }),
-        (any::<u32>(), any::<u32>())
-            .prop_map(|(app, number)| Change::RollBack { app: AppId(app), revision: RevisionNumber(number) }),
+        (any::<u32>(), any::<u32>()).prop_map(|(app, number)| Change::Retired(
+            bellows_core::model::migrate::RetiredChange::RollBack { app: AppId(app), revision: RevisionNumber(number) }
+        )),
         (word(), word(), labels()).prop_map(|(name, machine, labels)| Change::JoinNode { name, machine, labels }),
         (any::<u32>(), node_state()).prop_map(|(node, state)| Change::SetNodeState { node: NodeId(node), state }),
         any::<u32>().prop_map(|node| Change::RemoveNode { node: NodeId(node) }),
@@ -121,7 +122,7 @@ fn change() -> impl Strategy<Value = Change> {
         Just(Change::Resume),
         vec(word(), 0..3).prop_map(|keys| Change::RecordBackup { volumes: keys.into_iter().collect() }),
         btree_map(any::<u32>().prop_map(NodeId), any::<u32>().prop_map(NodeId), 0..3).prop_map(Change::SetSuccessors),
-        change_of_level_3(),
+        change_of_operations(),
         acme_change().prop_map(Change::Acme),
     ]
 }
@@ -297,7 +298,7 @@ fn named_apart(apps: Vec<App>) -> BTreeMap<AppId, App> {
     named.collect()
 }
 
-fn model_of_level_2() -> impl Strategy<Value = Model> {
+fn model_without_operations() -> impl Strategy<Value = Model> {
     let counters = (text(), any::<(u64, bool, u32, u32)>());
     let tokens = btree_map(word(), any::<u64>().prop_map(Timestamp), 0..3);
     let parts = (vec(app(), 0..4), vec(node(), 0..4), btree_map(word(), image(), 0..4), tokens, vec(kept(), 0..4));
@@ -336,7 +337,7 @@ fn model() -> impl Strategy<Value = Model> {
     let operations =
         vec(operation(), 0..6).prop_map(|all| all.into_iter().partition::<Vec<_>, _>(|one| !one.phase.has_ended()));
     let skipped = vec(any::<(u32, u32)>().prop_map(|(first, last)| (AppId(first), AppId(last))), 0..3);
-    (model_of_level_2(), volumes, operations, any::<[u64; 3]>(), skipped).prop_map(
+    (model_without_operations(), volumes, operations, any::<[u64; 3]>(), skipped).prop_map(
         |(
             model,
             (volumes, replaced),
@@ -377,18 +378,16 @@ proptest! {
     }
 
     #[test]
-    fn pools_are_restored_and_rejected_by_earlier_releases(pools in scaling::pool_records()) {
+    fn pools_are_restored(pools in scaling::pool_records()) {
         let model = Model { pools, rebalances: true, ..Model::default() };
         let stored = stored::Snapshot::decode(&*model_to_log(&model).encode_to_vec()).expect("just encoded");
-        prop_assert_eq!(stored.format, 6);
         prop_assert_eq!(model_from_log(stored).expect("just converted"), model);
     }
 
     #[test]
-    fn acme_is_restored_and_rejected_by_earlier_releases(acme in acme_state()) {
+    fn acme_is_restored(acme in acme_state()) {
         let model = Model { acme, ..Model::default() };
         let stored = stored::Snapshot::decode(&*model_to_log(&model).encode_to_vec()).expect("just encoded");
-        prop_assert_eq!(stored.format, if model == Model::default() { 1 } else { 4 });
         prop_assert_eq!(model_from_log(stored).expect("just converted"), model);
     }
 
@@ -416,20 +415,26 @@ proptest! {
 }
 
 #[test]
-fn the_last_backup_and_successors_are_restored_and_rejected_by_earlier_releases() {
+fn the_last_backup_and_successors_are_restored() {
     let backup = bellows_core::model::volumes::LastBackup { at: Timestamp(7), volumes: ["a/b".to_owned()].into() };
     let with_backup = Model { last_backup: Some(backup), ..Model::default() };
     for model in [with_backup, Model { successors: [(NodeId(1), NodeId(2))].into(), ..Model::default() }] {
         let stored = model_to_log(&model);
-        assert_eq!(stored.format, 10);
         assert_eq!(model_from_log(stored).expect("just converted"), model);
     }
 }
 
 #[test]
-fn a_newer_snapshot_is_rejected() {
-    let newer = stored::Snapshot { format: 11, ..Default::default() };
-    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 11 is not known"));
+fn the_format_follows_the_feature_level_and_a_newer_one_is_rejected() {
+    let mut model = Model::default();
+    assert_eq!(model_to_log(&model).format, 10);
+    model.group.feature_level = bellows_types::feature_level::LATEST;
+    let stored = model_to_log(&model);
+    assert_eq!(stored.format, 11);
+    assert_eq!(model_from_log(stored).expect("just converted"), model);
+
+    let newer = stored::Snapshot { format: 12, ..Default::default() };
+    assert!(model_from_log(newer).expect_err("refused").to_string().starts_with("format: 12 is not known"));
 }
 
 fn peak() -> impl Strategy<Value = MemoryPeak> {

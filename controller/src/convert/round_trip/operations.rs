@@ -40,7 +40,6 @@ pub(super) fn volume() -> impl Strategy<Value = VolumeRecord> {
             node,
             size: Bytes(size),
             adopted_from,
-            paused_by: None,
         },
     )
 }
@@ -86,7 +85,7 @@ fn unknown_node() -> impl Strategy<Value = UnknownNode> {
     (node(), word(), word()).prop_map(|(id, name, machine)| UnknownNode { id, name, machine })
 }
 
-pub(super) fn change_of_level_3() -> BoxedStrategy<Change> {
+pub(super) fn change_of_operations() -> BoxedStrategy<Change> {
     let with = of(word().prop_map(|key| Change::RemoveSecret { key }));
     let start = (work(), of(id()), any::<u64>().prop_map(Timestamp), message(), with)
         .prop_map(|(work, parent, deadline, warning, with)| OperationStart { work, parent, deadline, warning, with });

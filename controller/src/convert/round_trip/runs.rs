@@ -1,9 +1,9 @@
 //! Jobs, runs and release rules.
 
+use bellows_core::model::Model;
 use bellows_core::model::command::{AppDeclaration, Change};
 use bellows_core::model::rollout::RolloutPhase;
 use bellows_core::model::runs::*;
-use bellows_core::model::{App, Model};
 use bellows_types::app::{
     AppKind, AppNames, Autoscaling, BeforeRelease, CanaryStep, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits,
     RunOptions, Scale,
@@ -148,79 +148,53 @@ fn runs() -> impl Strategy<Value = AppRuns> {
     )
 }
 
-/// Removes the data of feature level `ROLLOUTS`.
-fn without_rollouts(mut app: App) -> App {
-    app.rollout = Default::default();
-    for revision in [&mut app.current].into_iter().chain(&mut app.previous).chain(&mut app.last_good) {
-        revision.spec.release.canary.clear();
-        revision.spec.release.ignores_errors = false;
-        revision.spec.traffic.sticky = None;
-        revision.spec.image_manifests = Default::default();
-        if let Scale::Auto(policy) = &mut revision.spec.scale {
-            policy.metrics.retain(|metric| !metric.has_named_queue() && !metric.has_headers());
-        }
-    }
-    app
-}
-
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn runs_are_restored_and_rejected_by_earlier_releases(mut app in app().boxed(), run in record().boxed(), runs in runs().boxed()) {
+    fn runs_are_restored(mut app in app().boxed(), run in record().boxed(), runs in runs().boxed()) {
         (app.run, app.runs) = (Some(Box::new(run)), runs);
-        let app = without_rollouts(app);
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);
-        prop_assert_eq!(stored.format, 7);
         prop_assert_eq!(model_from_log(stored).expect("just converted"), model);
     }
 
     #[test]
-    fn a_stopped_rollout_is_restored_and_rejected_by_earlier_releases(app in app().boxed(), opener: Option<u32>) {
-        let mut app = without_rollouts(app);
+    fn a_stopped_rollout_is_restored(mut app in app().boxed(), opener: Option<u32>) {
         match opener {
             Some(number) => app.runs.data_opened_by = Some(RevisionNumber(number)),
             None => app.rollout = RolloutPhase::Stopped("it fails".to_owned()),
         }
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);
-        prop_assert_eq!(stored.format, 10);
         prop_assert_eq!(model_from_log(stored).expect("just converted").apps, model.apps);
     }
 
     #[test]
-    fn a_stopped_or_exited_app_is_restored_and_rejected_by_earlier_releases(app in app().boxed(), exit in of(gone())) {
-        let mut app = without_rollouts(app);
+    fn a_stopped_or_exited_app_is_restored(mut app in app().boxed(), exit in of(gone())) {
         app.runs = AppRuns { is_stopped: exit.is_none(), has_exited: exit.is_some(), last_exit: exit.map(Box::new), ..app.runs };
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);
-        prop_assert_eq!(stored.format, 10);
         prop_assert_eq!(model_from_log(stored).expect("just converted").apps, model.apps);
     }
 
     #[test]
-    fn named_queues_and_headers_are_restored_and_rejected_by_earlier_releases(app in app().boxed(), metric in super::scaling::metric().boxed()) {
-        let is_new = metric.has_named_queue() || metric.has_headers();
-        let mut app = without_rollouts(app);
+    fn named_queues_and_headers_are_restored(mut app in app().boxed(), metric in super::scaling::metric().boxed()) {
         app.current.spec.scale = Scale::Auto(Autoscaling { metrics: vec![metric], ..Autoscaling::default() });
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);
-        prop_assert_eq!(stored.format == 10, is_new);
         prop_assert_eq!(model_from_log(stored).expect("just converted").apps, model.apps);
     }
 
     #[test]
-    fn log_options_and_endpoints_are_restored_and_rejected_by_earlier_releases(mut app in app().boxed(), numbers: (u64, Option<u64>, bool, Option<u16>)) {
+    fn log_options_and_endpoints_are_restored(mut app in app().boxed(), numbers: (u64, Option<u64>, bool, Option<u16>)) {
         use bellows_types::app::{LogOptions, Observability, PrometheusEndpoint};
         let (age, size, access, port) = numbers;
         let logs = LogOptions { max_age: Some(bellows_types::Millis(age)), max_size: size.map(bellows_types::Bytes), access };
         let prometheus = port.map(|port| PrometheusEndpoint { port, path: "/metrics".to_owned() });
         app.current.spec.observability = Observability { logs, prometheus };
-        let app = without_rollouts(app);
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);
-        prop_assert_eq!(stored.format, 9);
         prop_assert_eq!(model_from_log(stored).expect("just converted").apps, model.apps);
     }
 }

@@ -55,18 +55,19 @@ fn traffic() -> impl Strategy<Value = Traffic> {
             }
         },
     );
-    let hold =
-        any::<(u32, u64, u64, bool, bool)>().prop_map(|(requests, bytes, time, covers_start, time_is_declared)| {
-            HoldLimits { requests, bytes: Bytes(bytes), time: Millis(time), covers_start, time_is_declared }
-        });
+    let hold = any::<(u32, u64, u64, bool)>().prop_map(|(requests, bytes, time, covers_start)| HoldLimits {
+        requests,
+        bytes: Bytes(bytes),
+        time: Millis(time),
+        covers_start,
+    });
     let hold = prop_oneof![Just(HoldLimits::default()), hold];
     let sticky = prop_oneof![of(word()).prop_map(Sticky::Cookie), word().prop_map(Sticky::Header)];
-    (vec(route, 0..3), of(any::<u32>()), of(any::<u32>()), hold, any::<u64>(), of(sticky)).prop_map(
-        |(routes, limit, target, hold, slow_start, sticky)| Traffic {
+    (vec(route, 0..3), of(any::<u32>()), hold, any::<u64>(), of(sticky)).prop_map(
+        |(routes, limit, hold, slow_start, sticky)| Traffic {
             sticky,
             routes,
             limit,
-            target,
             hold,
             slow_start: Millis(slow_start),
         },
@@ -216,7 +217,6 @@ pub(super) fn spec() -> impl Strategy<Value = Box<AppSpec>> {
                     cpu_limit: cpu_limit.map(CpuMilli),
                     no_cpu_limit: processes % 2 == 1,
                     scratch_on_disk: processes % 3 == 1,
-                    cpu_is_declared: processes % 3 == 1,
                     memory_limit: memory_limit.map(Bytes),
                     measures_memory: processes % 2 == 1,
                     processes,

@@ -43,7 +43,6 @@ impl ComposeFlags {
 /// What Compose projects have besides their apps.
 #[derive(Default)]
 pub struct ProjectExtras {
-    pub has_project: bool,
     pub secrets: Vec<ProjectSecret>,
     /// Services of other profiles, which `--prune` keeps.
     pub inactive_apps: Vec<String>,
@@ -102,7 +101,7 @@ pub fn load_all(
         .hint("an app file names its project with `project`"));
     }
     let mut by_file = Vec::new();
-    let mut extras = ProjectExtras { has_project: !projects.is_empty(), ..ProjectExtras::default() };
+    let mut extras = ProjectExtras::default();
     for (name, text) in app_files {
         let apps = parse_declared(&name, &text, &globals.tenant).map_err(|problems| invalid_file(&name, problems))?;
         by_file.push((name, apps));

@@ -28,10 +28,8 @@ use std::path::Path;
 use bellows_appfile::ImageBuild;
 use bellows_image::{Error as ImageError, ImageSelector, Store};
 use bellows_types::Architecture;
-use bellows_types::capability::ARCHITECTURES;
 use tempfile::TempDir;
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::{Connection, UPLOAD_TIMEOUT};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -96,10 +94,8 @@ pub async fn build_and_load(
     connection: &Connection,
     globals: &Globals,
 ) -> Result<Vec<Upload>, Failure> {
-    let (steps, mut connection) = (steps(builds, cluster)?, connection.clone());
-    if steps.iter().any(|step| step.target.architecture != Architecture::Amd64) {
-        LeaderCapabilities::fetch(&mut connection).await?.require(ARCHITECTURES, "an image for arm64")?;
-    }
+    let steps = steps(builds, cluster)?;
+    let connection = connection.clone();
     let mut runner = BuilderRunner::new()?;
     let folder = temporary_folder()?;
     let features: Vec<_> = builds.iter().map(|named| DockerfileNeeds::of(&named.build).feature).collect();

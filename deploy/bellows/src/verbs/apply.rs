@@ -1,21 +1,17 @@
 //! `bellows apply`.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Instant;
 
 use bellows_appfile::DeclaredApp;
-use bellows_proto::operator::{AppChanged, AppToApply, ApplyAppsRequest, ApplyRequest, ListNodesRequest};
+use bellows_proto::operator::{AppChanged, AppToApply, ApplyAppsRequest, ListNodesRequest};
 use bellows_proto::operator::{ApplyAppsResponse, ListPoolsRequest, Node, PrunedApp};
 use bellows_proto::types::{AppSpec, app_spec};
-use bellows_types::capability::{LIKE_DOCKER, PROJECTS, REGISTRIES};
 use clap::Args;
-use tonic::{Code, Response};
 
 use super::apply_project;
 use crate::appfile::{self, ComposeFlags, ProjectExtras};
 use crate::builds::apps::{AppBuildOptions, BuildFlags, provide_images};
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::{self, Connection};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -151,9 +147,7 @@ async fn check_nodes(connection: &mut Connection, specs: &[AppSpec]) -> Result<(
         Err(failure) if failure.is_denied => return Ok(()),
         answer => answer?.nodes,
     };
-    if specs.iter().any(|spec| no_fitting_node(spec, &nodes).is_some())
-        && LeaderCapabilities::fetch(connection).await?.has(bellows_types::capability::POOLS)
-    {
+    if specs.iter().any(|spec| no_fitting_node(spec, &nodes).is_some()) {
         let pools = connection.call(async |client| client.list_pools(ListPoolsRequest {}).await).await?.pools;
         nodes.extend(pools.into_iter().filter(|pool| pool.max > 0).map(|pool| Node {
             capacity: pool.size,
@@ -185,10 +179,7 @@ async fn apply(
     globals: &Globals,
 ) -> Result<Vec<views::ChangeView>, Failure> {
     let started = Instant::now();
-    let specs = &apply_project::for_this_controller(connection, specs, extras, globals).await?;
     let apps = specs.iter().map(|spec| AppToApply { spec: Some(spec.clone()), expected_generation: arguments.expect });
-    let required: BTreeSet<_> =
-        specs.iter().flat_map(required_capabilities).chain(arguments.prune.then_some(PROJECTS)).collect();
     let request = ApplyAppsRequest {
         apps: apps.collect(),
         idempotency_key: connection::idempotency_key(),
@@ -196,10 +187,11 @@ async fn apply(
         pull: arguments.pull,
         prune: arguments.prune,
         keep: extras.inactive_apps.clone(),
-        required_capabilities: required.into_iter().map(str::to_owned).collect(),
+        ..Default::default()
     };
     let request = apply_project::with_secrets(connection, request, extras, globals).await?;
-    let ApplyAppsResponse { apps: responses, pruned } = send(connection, &request).await?;
+    let ApplyAppsResponse { apps: responses, pruned } =
+        connection.call(async |client| client.apply_apps(request.clone()).await).await?;
     let mut changes = Vec::new();
     for (spec, response) in specs.iter().zip(&responses) {
         if !response.notice.is_empty() && !globals.json() {
@@ -250,60 +242,6 @@ fn wait_target<'a>(spec: &'a AppSpec, response: &AppChanged) -> WaitTarget<'a> {
         confirm,
         removed_id: None,
     }
-}
-
-/// A spec that cannot be converted needs none: the controller rejects it with the reason.
-fn required_capabilities(spec: &AppSpec) -> impl Iterator<Item = &'static str> + use<> {
-    let of_stored =
-        bellows_types::AppSpec::try_from(spec.clone()).into_iter().flat_map(|spec| spec.required_capabilities());
-    of_stored.chain(spec.image_volumes.is_some().then_some(LIKE_DOCKER))
-}
-
-async fn send(connection: &mut Connection, request: &ApplyAppsRequest) -> Result<ApplyAppsResponse, Failure> {
-    let together = connection.call(async |client| match client.apply_apps(request.clone()).await {
-        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-        answer => answer.map(|response| response.map(Some)),
-    });
-    match together.await? {
-        Some(response) => Ok(response),
-        None => Ok(ApplyAppsResponse { apps: send_one_by_one(connection, request).await?, pruned: Vec::new() }),
-    }
-}
-
-/// Controllers of earlier releases take one app at a time. All apps are checked first, but not against each other.
-async fn send_one_by_one(connection: &mut Connection, request: &ApplyAppsRequest) -> Result<Vec<AppChanged>, Failure> {
-    let capabilities = LeaderCapabilities::fetch(connection).await?;
-    for spec in request.apps.iter().filter_map(|app| app.spec.as_ref()) {
-        required_capabilities(spec)
-            .try_for_each(|name| capabilities.require(name, &format!("app \"{}\"", spec.name)))?;
-    }
-    if request.prune {
-        capabilities.require(PROJECTS, "--prune")?;
-    }
-    if request.pull {
-        capabilities.require(REGISTRIES, "--pull")?;
-    }
-    let rounds: &[bool] = if request.dry_run || request.apps.len() == 1 { &[request.dry_run] } else { &[true, false] };
-    let mut responses = Vec::new();
-    for &dry_run in rounds {
-        responses.clear();
-        for AppToApply { spec, expected_generation } in request.apps.iter().cloned() {
-            let one = ApplyRequest {
-                spec,
-                idempotency_key: connection::idempotency_key(),
-                expected_generation,
-                dry_run,
-                pull: request.pull,
-            };
-            let applied = if dry_run { 0 } else { responses.len() };
-            let answer = connection.call(async |client| client.apply(one.clone()).await).await;
-            responses.push(answer.map_err(|failure| match applied {
-                0 => failure,
-                _ => failure.hint(format!("the first {applied} of the apps were applied, because this controller is too old to apply them together")),
-            })?);
-        }
-    }
-    Ok(responses)
 }
 
 fn text(change: &views::ChangeView, spec: &AppSpec) -> String {

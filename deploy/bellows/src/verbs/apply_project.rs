@@ -6,46 +6,13 @@ use bellows_proto::operator::{ApplyAppsRequest, SetSecretRequest, TenantRequest}
 use bellows_proto::types::app_spec::Scale;
 use bellows_proto::types::certificate_source::Source;
 use bellows_proto::types::{AppSpec, Metric, metric};
-use bellows_types::capability::LIKE_DOCKER;
 
 use crate::appfile::{ProjectExtras, note_text};
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output;
 use crate::output::views::ChangeView;
-
-/// Leaves out what a controller of an earlier release cannot do, because it has taken the same Compose file before.
-pub async fn for_this_controller(
-    connection: &mut Connection,
-    specs: &[AppSpec],
-    extras: &ProjectExtras,
-    globals: &Globals,
-) -> Result<Vec<AppSpec>, Failure> {
-    let mut specs = specs.to_vec();
-    let is_new = |spec: &AppSpec| spec.like_docker.is_some() || spec.image_volumes.is_some();
-    if !extras.has_project || !specs.iter().any(is_new) {
-        return Ok(specs);
-    }
-    let is_supported = match LeaderCapabilities::fetch(connection).await {
-        // Then the controller refuses what it lacks.
-        Err(failure) if failure.is_denied => true,
-        fetched => fetched?.has(LIKE_DOCKER),
-    };
-    if !is_supported {
-        for spec in &mut specs {
-            spec.like_docker = None;
-            spec.image_volumes = None;
-        }
-        if !globals.json() {
-            output::message!(
-                "note: the controller is too old to follow Docker in health checks, ports and restarts, and to keep an image's VOLUME"
-            );
-        }
-    }
-    Ok(specs)
-}
 
 /// Stores the project's secrets and returns the request to send. For a dry run, that request does without the new secrets.
 pub async fn with_secrets(

@@ -87,8 +87,8 @@ pub struct ControllerArgs {
     #[arg(long, env = "BELLOWS_TOKEN", hide_env_values = true)]
     token: Option<String>,
 
-    /// Keep the features of higher levels switched off, so that an upgrade can still be undone
-    #[arg(long, value_name = "LEVEL", default_value_t = feature_level::LATEST, value_parser = clap::value_parser!(u32).range(i64::from(feature_level::GROUP)..=i64::from(feature_level::LATEST)))]
+    /// Keep the cluster at this feature level; with 11, the upgrade from 0.4 can be undone
+    #[arg(long, value_name = "LEVEL", default_value_t = feature_level::LATEST, value_parser = offered_level)]
     feature_level: u32,
 
     /// How long this controller waits for a silent leader before it starts an election; raise it for slow networks [default: 500ms]
@@ -106,6 +106,12 @@ fn certificate_life(text: &str) -> Result<Duration, String> {
     let life = Duration::from_millis(units::duration_ms(text)?);
     let is_possible = (Duration::from_secs(10)..=5 * DEFAULT_CERTIFICATE_LIFE).contains(&life);
     is_possible.then_some(life).ok_or_else(|| "expected 10s to five years, for example 90d".to_owned())
+}
+
+fn offered_level(text: &str) -> Result<u32, String> {
+    let level = text.parse().ok().filter(|level| *level <= feature_level::LATEST);
+    let level = level.ok_or_else(|| format!("expected a number up to {}", feature_level::LATEST))?;
+    feature_level::check("this controller", level).map(|()| level).map_err(|error| error.to_string())
 }
 
 fn election_timeout(text: &str) -> Result<Duration, String> {

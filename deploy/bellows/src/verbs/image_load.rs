@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use bellows_image::{Blob, Digest, Error as ImageError, ImageSelector, ImageUpload, LoadedImage, Store};
 use bellows_proto::operator::put_blob_request::Body;
 use bellows_proto::operator::{MissingBlobsRequest, PutBlobRequest, RegisterImageRequest};
-use bellows_types::capability::ARCHITECTURES;
 use bellows_types::{Architecture, error_chain};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -15,7 +14,6 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::capabilities::LeaderCapabilities;
 use crate::cluster_images::cluster_images;
 use crate::connection::{Connection, UPLOAD_TIMEOUT};
 use crate::failure::Failure;
@@ -72,10 +70,9 @@ pub async fn run(arguments: ImageLoadArgs, globals: &Globals) -> Result<(), Fail
     connection.set_response_timeout(UPLOAD_TIMEOUT);
     let mut uploads = Vec::new();
     for image in &checked.images {
-        let image = as_the_cluster_takes_it(&mut connection, image.clone()).await?;
-        let blobs = missing_blobs(&mut connection, &checked.store, &image).await?;
+        let blobs = missing_blobs(&mut connection, &checked.store, image).await?;
         checked.provide(&blobs).map_err(|error| not_loaded(&arguments.path, &error))?;
-        let upload = upload(&mut connection, &checked.store, image, &blobs, globals).await?;
+        let upload = upload(&mut connection, &checked.store, image.clone(), &blobs, globals).await?;
         register(&mut connection, &upload.image, globals).await?;
         uploads.push(upload);
     }
@@ -96,21 +93,6 @@ fn note_lacking_architectures(image: &LoadedImage, in_cluster: &BTreeSet<Archite
             image.names.join(", ")
         );
     }
-}
-
-/// An earlier controller takes every image for amd64.
-async fn as_the_cluster_takes_it(connection: &mut Connection, mut image: LoadedImage) -> Result<LoadedImage, Failure> {
-    if is_only_amd64(&image) {
-        return Ok(image);
-    }
-    let capabilities = LeaderCapabilities::fetch(connection).await?;
-    if image.architecture != Architecture::Amd64.name() {
-        capabilities.require(ARCHITECTURES, "an image for arm64")?;
-    } else if !capabilities.has(ARCHITECTURES) {
-        output::message!("warning: the controller is too old for arm64, so only the image for amd64 is loaded");
-        image.others.clear();
-    }
-    Ok(image)
 }
 
 fn is_only_amd64(image: &LoadedImage) -> bool {

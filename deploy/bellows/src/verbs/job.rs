@@ -69,7 +69,6 @@ pub async fn run(command: JobCommand, globals: &Globals) -> Result<(), Failure> 
             } else {
                 tenants.or_current(&mut connection, globals).await?
             };
-            scope.require_support(&mut connection).await?;
             let request = ListRunsRequest {
                 tenant: scope.requested(),
                 app: app.unwrap_or_default(),

@@ -14,13 +14,12 @@ use crate::output::{self, Table};
 #[derive(Subcommand, Debug)]
 pub enum MemberCommand {
     /// List the controllers; also works without a leader
-    #[command(after_help = "Example:\n  bellows member ls\n\n\
-        JSON: {feature_level, members: [{id, address, role, reachable, version, feature_level, behind, dashboard, problems}]}")]
+    #[command(
+        alias = "list",
+        after_help = "Example:\n  bellows member ls\n\n\
+        JSON: {feature_level, members: [{id, address, role, reachable, version, feature_level, behind, dashboard, problems}]}"
+    )]
     Ls,
-    /// The same as `bellows member ls`
-    // An alias would drop `help member list` from the shell completions, which released versions offer.
-    #[command(hide = true)]
-    List,
     /// Remove a controller; refused if the others would have no quorum
     #[command(
         visible_alias = "rm",
@@ -57,9 +56,7 @@ pub async fn run(command: MemberCommand, globals: &Globals) -> Result<(), Failur
         MemberCommand::Replace { member } => {
             token::for_controller(token::DEFAULT_VALID_MS, Some(member), globals).await
         }
-        MemberCommand::Ls | MemberCommand::List => {
-            print(requests::list_members(&mut Connection::open(globals)?).await?, globals)
-        }
+        MemberCommand::Ls => print(requests::list_members(&mut Connection::open(globals)?).await?, globals),
         MemberCommand::Remove { member: id } => {
             Connection::open(globals)?
                 .call(async |client| client.remove_member(RemoveMemberRequest { id }).await)

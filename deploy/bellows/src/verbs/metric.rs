@@ -3,10 +3,8 @@
 use bellows_appfile::units::metric_milli;
 use bellows_proto::operator::SetMetricRequest;
 use bellows_types::app::MetricValue;
-use bellows_types::capability::METRICS;
 use clap::Subcommand;
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -29,7 +27,6 @@ pub enum MetricCommand {
 
 pub async fn run(MetricCommand::Set { app, name, value }: MetricCommand, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    LeaderCapabilities::fetch(&mut connection).await?.require(METRICS, "a pushed metric")?;
     let request =
         SetMetricRequest { tenant: globals.tenant.clone(), app: app.clone(), name: name.clone(), value_milli: value };
     connection.call(async |client| client.set_metric(request.clone()).await).await?;

@@ -1,11 +1,9 @@
 //! `bellows node rm`.
 
 use bellows_proto::operator::RemoveNodeRequest;
-use bellows_types::capability::VOLUME_GENERATIONS;
 use clap::Args;
 use serde_json::json;
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::{self, Connection};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -35,9 +33,6 @@ pub struct NodeRmArgs {
 pub async fn run(arguments: NodeRmArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
     let NodeRmArgs { node, dry_run } = arguments;
-    if dry_run {
-        LeaderCapabilities::fetch(&mut connection).await?.require(VOLUME_GENERATIONS, "--dry-run")?;
-    }
     let request = RemoveNodeRequest { node: node.clone(), idempotency_key: connection::idempotency_key(), dry_run };
     let response = connection.call(async |client| client.remove_node(request.clone()).await).await?;
     let volumes = response.stranded_volumes;

@@ -7,11 +7,9 @@ use bellows_proto::operator::set_node_state_request::State;
 use bellows_proto::operator::{
     ListAppsRequest, ListNodesRequest, ListReplicasRequest, NodeChanged, SetNodeStateRequest,
 };
-use bellows_types::capability::OPERATIONS;
 use clap::Args;
 use serde_json::json;
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::{self, Connection};
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
@@ -86,9 +84,6 @@ pub async fn uncordon(arguments: UncordonArgs, globals: &Globals) -> Result<(), 
 pub async fn drain(arguments: DrainArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
     let node = &arguments.node;
-    if arguments.move_volumes {
-        LeaderCapabilities::fetch(&mut connection).await?.require(OPERATIONS, "--move-volumes")?;
-    }
     let request = SetNodeStateRequest {
         deadline_ms: arguments.deadline,
         move_volumes: arguments.move_volumes,

@@ -14,14 +14,14 @@ use crate::{output, units};
 const AFTER: &str = "\
 Columns: STATE is active, cordoned or draining, followed by `unknown` (no report since the leader changed), `down`, or `unreachable` (by other nodes). LOAD is \
 used/capacity of the scarcer resource. CPU and MEMORY are used/capacity. DECLARED is the sum of the `resources` of its replicas. \
-STATE also names a limit of the kernel that allows no more replicas.
+STATE also names a limit of the kernel that allows no more replicas, and says `upgrade this node` if an outdated agent gets none.
 
 Examples:
   bellows nodes
   bellows nodes -o json | jq -r '.[] | select(.ready) | .node'
 
 JSON: a list of {id, node, ready, liveness: up|unknown|down, state: active|cordoned|draining, replicas, load_permille, load_age_ms, \
-pressure_permille, headroom, limited_by, capacity: {cpu_milli, memory_bytes}, used, declared, labels, version, architecture: amd64|arm64, link_address, \
+pressure_permille, headroom, limited_by, capacity: {cpu_milli, memory_bytes}, used, declared, labels, version, architecture: amd64|arm64, link_address, needs_upgrade, \
 broken_links: [{from, cause}]}";
 
 /// List nodes with their load
@@ -64,6 +64,7 @@ fn table(nodes: &[NodeView]) -> Result<(), Failure> {
             node.node.clone(),
             match &node.limited_by {
                 Some(limit) if node.headroom == Some(0) => format!("{}, out of {limit}", node.state_text()),
+                _ if node.needs_upgrade => format!("{}, upgrade this node", node.state_text()),
                 _ => node.state_text(),
             },
             node.replicas.to_string(),

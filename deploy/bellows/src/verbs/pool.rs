@@ -1,12 +1,10 @@
 //! `bellows pool`.
 
 use bellows_proto::operator::{ListPoolsRequest, Pool, ResumePoolsRequest};
-use bellows_types::capability::POOLS;
 use bellows_types::pool::HourlyPrice;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -49,7 +47,6 @@ pub enum PoolCommand {
 
 pub async fn run(command: PoolCommand, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    LeaderCapabilities::fetch(&mut connection).await?.require(POOLS, "`bellows pool`")?;
     let pools = match command {
         PoolCommand::Ls => connection.call(async |client| client.list_pools(ListPoolsRequest {}).await).await?.pools,
         PoolCommand::Resume => {

@@ -10,13 +10,11 @@ use bellows_proto::operator::{
 use bellows_proto::types::AppSpec;
 use bellows_proto::types::app_spec::Kind;
 use bellows_types::app::names::dashed;
-use bellows_types::capability::LIKE_DOCKER;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 
 use super::logs::{self, ProjectLogFlags};
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::{Connection, idempotency_key};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -102,7 +100,6 @@ pub async fn run(command: ProjectCommand, globals: &Globals) -> Result<(), Failu
     match command {
         ProjectCommand::Stop { project, limit } => {
             let mut project = DeployedProject::with_apps(project, globals).await?;
-            LeaderCapabilities::fetch(&mut project.connection).await?.require(LIKE_DOCKER, "stopping a project")?;
             let stopped = project.change_all(AppChange::Stop, &until(limit)).await;
             stopped.map_err(|failure| {
                 failure.hint("other apps may be stopped already; `bellows project start` starts them")
@@ -111,7 +108,6 @@ pub async fn run(command: ProjectCommand, globals: &Globals) -> Result<(), Failu
         }
         ProjectCommand::Start { project, waiting } => {
             let mut project = DeployedProject::with_apps(project, globals).await?;
-            LeaderCapabilities::fetch(&mut project.connection).await?.require(LIKE_DOCKER, "starting a project")?;
             project.change_all(AppChange::Start, &waiting).await?;
             let runs_once = |app: &&AppSpec| matches!(&app.kind, Some(Kind::Job(job)) if job.schedule.is_none());
             for job in project.apps.iter().filter(runs_once).filter(|_| !globals.json()) {

@@ -2,19 +2,16 @@
 
 use bellows_proto::operator::{RebalanceRequest, RebalanceResponse, ReplicaMove};
 use bellows_types::ReplicaId;
-use bellows_types::capability::REBALANCING;
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::{self, Table};
 
 const AFTER: &str = "\
-Rebalancing repairs `spread`, relieves nodes that stay overloaded, and fills nodes that are nearly empty. It is on in new clusters, \
-and off in those that were created with an earlier version.
+Rebalancing repairs `spread`, relieves nodes that stay overloaded, and fills nodes that are nearly empty. It is on in new clusters.
 
 Examples:
   bellows rebalance --dry-run     show the moves, also while rebalancing is off
@@ -40,7 +37,6 @@ pub struct RebalanceArgs {
 
 pub async fn run(arguments: RebalanceArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    LeaderCapabilities::fetch(&mut connection).await?.require(REBALANCING, "rebalancing")?;
     let request = RebalanceRequest { enabled: (!arguments.dry_run).then_some(arguments.on) };
     let RebalanceResponse { enabled, moves } = connection.call(async |client| client.rebalance(request).await).await?;
     if globals.json() {

@@ -6,7 +6,7 @@ use bellows_proto::operator::RemoveAppRequest;
 use clap::Args;
 
 use crate::connection::{self, Connection};
-use crate::failure::{Failure, FailureKind};
+use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::views::change;
 use crate::output::{self, views};
@@ -55,27 +55,11 @@ pub async fn run(arguments: RmArgs, globals: &Globals) -> Result<(), Failure> {
         ..Default::default()
     };
     let waited = match arguments.waiting.wait {
-        true => {
-            let settled = waiting::until_settled(&mut connection, &target, &arguments.waiting, globals, started).await;
-            Some(not_found_is_removed(settled, started)?)
-        }
+        true => Some(waiting::until_settled(&mut connection, &target, &arguments.waiting, globals, started).await?),
         false => None,
     };
     let change = views::ChangeView { waited, ..change(response, &globals.tenant, &arguments.app) };
     if globals.json() { output::json(&change) } else { output::line(&text(&change)) }
-}
-
-/// A controller of an earlier release ignores the id, and may not know the name of a removed app.
-fn not_found_is_removed(
-    settled: Result<views::WaitResult, Failure>,
-    started: Instant,
-) -> Result<views::WaitResult, Failure> {
-    match settled {
-        Err(failure) if failure.kind() == FailureKind::NotFound => {
-            Ok(views::WaitResult { wanted: 0, ready: 0, waited_ms: started.elapsed().as_millis() as u64 })
-        }
-        other => other,
-    }
 }
 
 fn text(change: &views::ChangeView) -> String {

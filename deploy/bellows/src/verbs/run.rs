@@ -1,12 +1,10 @@
 //! `bellows run`.
 
 use bellows_proto::operator::{Run, StartRunRequest};
-use bellows_types::capability::JOBS;
 use clap::Args;
 
 use super::exec::{self, FAILED, ProgramFlags};
 use super::job::{self, RunHandle};
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::{self, Connection};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -98,7 +96,6 @@ pub async fn run(arguments: RunOnceArgs, globals: &Globals) -> Result<(), Failur
 }
 
 async fn start(connection: &mut Connection, arguments: &RunOnceArgs, globals: &Globals) -> Result<Run, Failure> {
-    LeaderCapabilities::fetch(connection).await?.require(JOBS, "`bellows run`")?;
     let mut request = StartRunRequest {
         tenant: globals.tenant.clone(),
         app: arguments.app.clone(),

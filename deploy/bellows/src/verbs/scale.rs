@@ -5,11 +5,9 @@ use std::time::Instant;
 use bellows_appfile::units::{duration_ms, show_ms};
 use bellows_proto::operator::ScaleRequest;
 use bellows_types::app::bounds::{OVERRIDE_MS, REPLICAS};
-use bellows_types::capability::SCHEDULES;
 use bellows_types::reason::count;
 use clap::Args;
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::{self, Connection};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -70,9 +68,6 @@ fn override_ms(text: &str) -> Result<u64, String> {
 pub async fn run(arguments: ScaleArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
     arguments.waiting.limit(&mut connection);
-    if arguments.resume || arguments.for_ms.is_some() {
-        LeaderCapabilities::fetch(&mut connection).await?.require(SCHEDULES, "an override")?;
-    }
     let started = Instant::now();
     let request = ScaleRequest {
         tenant: globals.tenant.clone(),

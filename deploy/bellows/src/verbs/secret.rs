@@ -80,7 +80,6 @@ pub async fn run(command: SecretCommand, globals: &Globals) -> Result<(), Failur
 
 async fn list(tenants: TenantFlags, connection: &mut Connection, globals: &Globals) -> Result<(), Failure> {
     let scope = tenants.or_current(connection, globals).await?;
-    scope.require_support(connection).await?;
     let request = TenantRequest { tenant: scope.requested() };
     let secrets = connection.call(async |client| client.list_secrets(request.clone()).await).await?.secrets;
     if globals.json() {

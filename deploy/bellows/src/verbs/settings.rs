@@ -5,11 +5,9 @@ use std::path::PathBuf;
 use bellows_linux::{capabilities, syscalls};
 use bellows_proto::operator::UpdateSettingsRequest;
 use bellows_proto::types::{AccessSettings, AcmeSettings, Permission, Settings};
-use bellows_types::capability::{ACCOUNTS, ROUTE_CERTIFICATES};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -199,12 +197,6 @@ pub async fn run(command: SettingsCommand, globals: &Globals) -> Result<(), Fail
         }
     };
     let mut connection = Connection::open(globals)?;
-    if request.add.iter().chain(&request.remove).any(|settings| settings.acme.is_some()) {
-        LeaderCapabilities::fetch(&mut connection).await?.require(ROUTE_CERTIFICATES, "an ACME setting")?;
-    }
-    if request.add.iter().chain(&request.remove).any(|settings| settings.access.is_some()) {
-        LeaderCapabilities::fetch(&mut connection).await?.require(ACCOUNTS, "this setting")?;
-    }
     let settings = connection.call(async |client| client.update_settings(request.clone()).await).await?;
     let rows = output::views::setting_rows(settings).into_iter();
     if globals.json() {

@@ -118,7 +118,7 @@ async fn wait(files: &ShutdownFiles, delays_shutdown: bool) -> Result<ShutdownPr
 
 fn no_answer() -> Failure {
     Failure::new(FailureKind::Unreachable, "no controller reports on the drain of this node")
-        .hint("check that the agent runs and reaches a leader, and that the cluster has feature level 11")
+        .hint("check that the agent runs and reaches a leader")
         .hint("the notice still holds; `bellows shutdown-notice --cancel` withdraws it")
 }
 

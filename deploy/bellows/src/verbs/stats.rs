@@ -59,7 +59,6 @@ pub async fn run(arguments: StatsArgs, globals: &Globals) -> Result<(), Failure>
     } else {
         arguments.tenants.or_current(&mut connection, globals).await?
     };
-    scope.require_support(&mut connection).await?;
     let subject = arguments.subject.clone().unwrap_or_default();
     let request = StatsRequest { tenant: scope.requested(), subject, all_tenants: scope.is_all() };
     let mut before = read(&mut connection, &request).await?;
@@ -91,7 +90,6 @@ struct StatsDocument {
 struct ReplicaStats {
     id: String,
     app: String,
-    /// Earlier controllers do not name it.
     tenant: Option<String>,
     node: String,
     attempt: u32,

@@ -1,14 +1,13 @@
 //! `bellows status`.
 
 use bellows_proto::operator::{StatusRequest, StatusResponse};
-use bellows_types::version;
 use clap::Args;
 use serde_json::json;
 
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::{capabilities, output};
+use crate::output;
 
 const AFTER: &str = "\
 Example, for a script that waits for a cluster:
@@ -24,8 +23,7 @@ pub struct StatusArgs {}
 
 pub async fn run(_arguments: StatusArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    let mut status = connection.call(async |client| client.status(StatusRequest {}).await).await?;
-    status.version = version::of_peer(&status.version, &capabilities::of_status(&status)).to_owned();
+    let status = connection.call(async |client| client.status(StatusRequest {}).await).await?;
     if globals.json() {
         return output::json(&as_json(&status, connection.address()));
     }

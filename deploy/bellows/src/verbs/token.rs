@@ -2,12 +2,9 @@
 
 use bellows_proto::access::{ListJoinTokensRequest, RemoveJoinTokenRequest};
 use bellows_proto::operator::{CreateMemberTokenRequest, CreateTokenRequest, CreateTokenResponse};
-use bellows_types::capability::STARTUP_SCRIPT;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::access;
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -87,7 +84,7 @@ pub async fn run(arguments: TokenArgs, globals: &Globals) -> Result<(), Failure>
     if arguments.script {
         return print_script(arguments, globals).await;
     }
-    let mut connection = if arguments.once { access::connect(globals).await? } else { Connection::open(globals)? };
+    let mut connection = Connection::open(globals)?;
     let request = CreateTokenRequest { valid_ms: arguments.valid, single_use: arguments.once, ..Default::default() };
     let response = connection.call(async |client| client.create_token(request.clone()).await).await?;
     print(&response, &connection, arguments.valid, "bellows agent --controller", globals)
@@ -98,7 +95,6 @@ async fn print_script(arguments: TokenArgs, globals: &Globals) -> Result<(), Fai
     #[cfg(feature = "server")]
     super::agent::check_script_flags(&[], &arguments.flags)?;
     let mut connection = Connection::open(globals)?;
-    LeaderCapabilities::fetch(&mut connection).await?.require(STARTUP_SCRIPT, "--script")?;
     let request = CreateTokenRequest {
         valid_ms: arguments.valid,
         single_use: true,
@@ -125,7 +121,7 @@ async fn print_script(arguments: TokenArgs, globals: &Globals) -> Result<(), Fai
 }
 
 async fn list(globals: &Globals) -> Result<(), Failure> {
-    let mut connection = access::connect(globals).await?;
+    let mut connection = Connection::open(globals)?;
     let tokens =
         connection.call_access(async |client| client.list_join_tokens(ListJoinTokensRequest {}).await).await?.tokens;
     let (mut table, mut rows) = (Table::new(&["ID", "ADMITS", "CREATED BY", "USED BY", "EXPIRES"]), Vec::new());
@@ -156,7 +152,7 @@ async fn list(globals: &Globals) -> Result<(), Failure> {
 }
 
 async fn remove(id: String, globals: &Globals) -> Result<(), Failure> {
-    let (mut connection, request) = (access::connect(globals).await?, RemoveJoinTokenRequest { id });
+    let (mut connection, request) = (Connection::open(globals)?, RemoveJoinTokenRequest { id });
     let id = connection.call_access(async |client| client.remove_join_token(request.clone()).await).await?.id;
     output::result(globals, &json!({ "id": id }), &format!("join token {id} revoked"))
 }

@@ -48,7 +48,7 @@ struct TopRow {
     memory_bytes: u64,
     requests_per_second: f64,
     errors_per_second: f64,
-    /// 0 without requests, because released versions always print a number.
+    /// 0 without requests.
     p99_ms: f64,
 }
 

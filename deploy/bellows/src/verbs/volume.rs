@@ -7,7 +7,6 @@ use bellows_proto::operator::{
     ObjectRequest, Orphan, RestoreVolumeRequest, TenantRequest, Volume, VolumeList, VolumeTarget,
 };
 use bellows_types::app::bounds::{VOLUME_BYTES, is_name};
-use bellows_types::capability::{LIKE_DOCKER, OPERATIONS};
 use bellows_types::{Bytes, VolumeId};
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -16,7 +15,6 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::volume_fill::VolumeContents;
 use super::{operation, orphan};
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::{Connection, idempotency_key};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -126,7 +124,8 @@ pub async fn run(command: VolumeCommand, globals: &Globals) -> Result<(), Failur
     let started = match command {
         VolumeCommand::Ls(tenants) => return print_all(tenants, connection, globals).await,
         VolumeCommand::Move { name, node, detach } => {
-            match move_volume(connection, target(name, node), detach).await? {
+            let target = target(name, node);
+            match connection.call(async |client| client.move_volume(target.clone()).await).await? {
                 VolumeList { operation: Some(started), .. } if detach => {
                     return output::result(
                         globals,
@@ -139,7 +138,6 @@ pub async fn run(command: VolumeCommand, globals: &Globals) -> Result<(), Failur
         }
         VolumeCommand::Restore { name, file, node } => restore(connection, target(name, node), &file).await?,
         VolumeCommand::Fill { name, source, size, replace, node } => {
-            LeaderCapabilities::fetch(connection).await?.require(LIKE_DOCKER, "filling a volume")?;
             let exists = list(connection, &globals.tenant).await?.volumes.iter().any(|volume| volume.name == name);
             if exists && !replace {
                 return Err(Failure::failed(format!("volume {name} exists; nothing was changed"))
@@ -170,7 +168,6 @@ pub async fn run(command: VolumeCommand, globals: &Globals) -> Result<(), Failur
 
 async fn print_all(tenants: TenantFlags, connection: &mut Connection, globals: &Globals) -> Result<(), Failure> {
     let scope = tenants.or_current(connection, globals).await?;
-    scope.require_support(connection).await?;
     print(&list(connection, &scope.requested()).await?, "", &scope, globals)
 }
 
@@ -214,9 +211,8 @@ fn print(
     }
     let mut table = scope.table(&["VOLUME", "NODE", ">USED", ">SIZE", "APP", ">AVAILABLE", ">GENERATION", "PROBLEM"]);
     let show = |bytes: Option<u64>| bytes.map(units::show_bytes).unwrap_or_default();
-    for Volume {
-        tenant, name, node, used_bytes, size_bytes, app, apps, available_bytes, generation, problem, ..
-    } in volumes.clone()
+    for Volume { tenant, name, node, used_bytes, size_bytes, apps, available_bytes, generation, problem, .. } in
+        volumes.clone()
     {
         table.row(scope.cells(
             &tenant,
@@ -225,8 +221,7 @@ fn print(
                 node,
                 show(used_bytes),
                 show(Some(size_bytes)),
-                // Earlier controllers name only one.
-                if apps.is_empty() { app } else { apps.join(",") },
+                apps.join(","),
                 show(available_bytes),
                 generation.to_string(),
                 problem,
@@ -242,21 +237,6 @@ fn print(
 
 async fn list(connection: &mut Connection, tenant: &str) -> Result<VolumeList, Failure> {
     connection.call(async |client| client.list_volumes(TenantRequest { tenant: tenant.to_owned() }).await).await
-}
-
-async fn move_volume(
-    connection: &mut Connection,
-    target: VolumeTarget,
-    must_detach: bool,
-) -> Result<VolumeList, Failure> {
-    match LeaderCapabilities::fetch(connection).await?.require(OPERATIONS, "--detach") {
-        Ok(()) => connection.call(async |client| client.move_volume(target.clone()).await).await,
-        Err(failure) if must_detach => Err(failure),
-        Err(_) => {
-            connection.set_response_timeout(TRANSFER_TIMEOUT);
-            connection.call_once(async |client| client.move_volume(target).await).await
-        }
-    }
 }
 
 pub(super) async fn restore(

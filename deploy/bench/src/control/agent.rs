@@ -10,7 +10,7 @@ use bellows_proto::node::from_agent::Body;
 use bellows_proto::node::nodes_client::NodesClient;
 use bellows_proto::node::{self as wire, ToAgent, to_agent};
 use bellows_types::wire::{convert_all, convert_required};
-use bellows_types::{AgentReport, Fence, Millis, Order, OrderAction, SessionId, capability};
+use bellows_types::{AgentReport, Fence, Millis, Order, OrderAction, SessionId, feature_level};
 use rand::seq::SliceRandom;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -172,7 +172,7 @@ impl SimulatedAgent {
             inventory: self.node.begin_session().into_iter().map(Into::into).collect(),
             // Nothing connects to it.
             ingress_address: format!("198.18.{}.{}:7443", self.number / 250, self.number % 250 + 1),
-            capabilities: capability::all().into_iter().collect(),
+            feature_level: feature_level::LATEST,
             volumes: Some(Default::default()),
             ..Default::default()
         };

@@ -63,7 +63,7 @@ impl WorkloadApp {
         };
         format!(
             "name: {NAME}\nimage: {image}\ncommand: {command}\nreplicas: {MANY}\nresources: {{cpu: 100m, memory: 32MiB}}\n\
-             concurrency: {{target: 1}}\nstop_grace: 10s\nports: [{{name: web, port: {port}, protocol: http}}]\n\
+             stop_grace: 10s\nports: [{{name: web, port: {port}, protocol: http}}]\n\
              routes: [{{host: {HOST}, to: web}}]\n"
         )
     }

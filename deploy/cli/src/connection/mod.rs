@@ -13,11 +13,13 @@ use std::time::{Duration, Instant};
 use bellows_appfile::units;
 use bellows_client::Credential;
 use bellows_client::{
-    DialError, MEMBERS_HEADER, WARNING_HEADER, cause, connect_any, endpoint, is_certificate_error, is_unanswered,
-    leader_address, mutual_tls, with_scheme,
+    DialError, MEMBERS_HEADER, WARNING_HEADER, cause, connect_any, endpoint, handshake, is_certificate_error,
+    is_unanswered, leader_address, mutual_tls, with_scheme,
 };
 use bellows_proto::access::access_client::AccessClient;
+use bellows_proto::operator::StatusRequest;
 use bellows_proto::operator::operator_client::OperatorClient;
+use bellows_types::feature_level;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
@@ -52,6 +54,8 @@ pub struct Connection {
     controllers: Vec<(String, Endpoint)>,
     /// Connected by the first request.
     channel: Option<Channel>,
+    /// The handshake has passed with one of the controllers.
+    has_checked_level: bool,
     named_tenant: Option<String>,
     response_timeout: Duration,
     /// Unset with JSON output, where standard error has only the document of an error.
@@ -68,6 +72,7 @@ impl Connection {
             path,
             controllers: Vec::new(),
             channel: None,
+            has_checked_level: false,
             named_tenant: globals.named_tenant.clone(),
             response_timeout: RESPONSE_TIMEOUT,
             prints_warnings: !globals.json(),
@@ -168,6 +173,12 @@ impl Connection {
         let endpoints: Vec<_> = self.controllers.iter().map(|(_, endpoint)| endpoint.clone()).collect();
         let (index, channel) = connect_any(&endpoints).await?;
         self.controllers.rotate_left(index);
+        if !self.has_checked_level {
+            tokio::time::timeout(self.response_timeout, check_level(channel.clone()))
+                .await
+                .map_err(|_| Status::unavailable("it accepted the connection, but did not answer"))??;
+            self.has_checked_level = true;
+        }
         Ok(self.channel.insert(channel).clone())
     }
 
@@ -257,6 +268,19 @@ impl Connection {
         Failure::new(FailureKind::Unreachable, message)
             .hint("is it running? Start it with `bellows dev` or `bellows controller`, or check the firewall and the address in the credential file")
     }
+}
+
+/// Refuses a cluster that is too old. It would drop the fields that it does not know, and do something else than asked.
+async fn check_level(channel: Channel) -> Result<(), Status> {
+    let level = match handshake::exchange(channel.clone()).await? {
+        Some(level) => level,
+        None => match operator_client(channel).status(StatusRequest {}).await {
+            Ok(status) => feature_level::of_peer(0, &status.into_inner().version),
+            // `bellows member ls` must work without a leader, and a token may lack the right to read.
+            Err(_) => return Ok(()),
+        },
+    };
+    feature_level::check("the leader", level).map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
 fn operator_client(channel: Channel) -> OperatorClient<Channel> {

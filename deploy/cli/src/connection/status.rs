@@ -23,7 +23,6 @@ pub fn failure(status: &Status) -> Failure {
     let mut failure = Failure::new(status.code().into(), message(status));
     failure.code = ErrorCode::of(status);
     failure.is_denied = status.code() == Code::PermissionDenied;
-    failure.is_unsupported = status.code() == Code::Unimplemented;
     match hint(status.code()) {
         Some(hint) => failure.hint(hint),
         None => failure,

@@ -1,7 +1,6 @@
 //! Lets a service without `x-bellows` and with one replica follow Docker in health checks, ports and restarts.
 //!
-//! All of that goes into `like_docker`. The other fields stay as earlier releases have made them, so that the controller
-//! recognizes an unchanged file.
+//! All of that goes into `like_docker`. The controller completes it from the image.
 
 use bellows_types::app::{RestartPolicy, bounds};
 

@@ -5,9 +5,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Route;
 use super::bounds::is_name;
 use super::validate::Validator;
-use super::{AppSpec, Route};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CertificateSource {
@@ -115,14 +115,6 @@ impl Route {
             format!("{scope} has another certificate in an earlier route"),
             "use the same `tls` in both",
         );
-    }
-}
-
-impl AppSpec {
-    /// Returns whether the cluster provides a certificate for one of its routes. That needs feature level
-    /// `CERTIFICATES`.
-    pub fn has_route_certificates(&self) -> bool {
-        self.traffic.routes.iter().any(|route| route.certificate.is_some())
     }
 }
 

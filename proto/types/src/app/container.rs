@@ -95,7 +95,7 @@ mod wire {
     use crate::units::Bytes;
 
     impl ContainerOptions {
-        /// Absent without settings, so that specs from before the field existed keep their digest.
+        /// Absent without settings: see `AppSpec::digest`.
         pub(in crate::app) fn to_wire(&self) -> Option<proto::ContainerOptions> {
             let ulimit =
                 |Ulimit { name, soft, hard }: &Ulimit| proto::Ulimit { name: name.clone(), soft: *soft, hard: *hard };

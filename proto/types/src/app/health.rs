@@ -165,7 +165,7 @@ mod wire {
     use crate::wire::{InvalidField, port_number, required};
 
     impl HealthChecks {
-        /// Absent without checks, so that specs from before the field existed keep their digest.
+        /// Absent without checks: see `AppSpec::digest`.
         pub(in crate::app) fn to_wire(&self) -> Option<proto::Health> {
             let convert = |check: &Option<HealthCheck>| check.as_ref().map(Into::into);
             let Self { startup, liveness, readiness } = self;

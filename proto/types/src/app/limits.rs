@@ -13,9 +13,6 @@ pub struct ReplicaLimits {
     /// The app file declares no CPU. Replicas reserve [`Self::DEFAULT_CPU`] and may use all CPU that others leave idle.
     #[serde(default)]
     pub no_cpu_limit: bool,
-    /// The app file declares [`Self::DEFAULT_CPU`] and no other limit. Earlier releases stored such a file like one without CPU.
-    #[serde(default)]
-    pub cpu_is_declared: bool,
     #[serde(default)]
     pub memory_limit: Option<Bytes>,
     /// The app file declares no memory. Replicas reserve what they were measured to need, and at least
@@ -57,9 +54,7 @@ impl ReplicaLimits {
     pub(super) fn validate(&self, reserved: Resources, validator: &mut Validator) {
         validator.require(
             !self.no_cpu_limit
-                || [Self::DEFAULT_CPU, Self::DOCKER_CPU].contains(&reserved.cpu)
-                    && self.cpu_limit.is_none()
-                    && !self.cpu_is_declared,
+                || [Self::DEFAULT_CPU, Self::DOCKER_CPU].contains(&reserved.cpu) && self.cpu_limit.is_none(),
             "no_cpu_limit",
             "is only for apps that declare no CPU",
             "clear it, and set resources.cpu_limit",
@@ -134,7 +129,6 @@ mod wire {
                 cpu_weight: self.cpu_weight,
                 cpu_limit_milli: self.cpu_limit.map(|limit| limit.0),
                 no_cpu_limit: self.no_cpu_limit,
-                cpu_is_declared: self.cpu_is_declared,
                 memory_limit_bytes: self.memory_limit.map(|limit| limit.0),
                 measure_memory: self.measures_memory,
                 processes: self.processes,
@@ -151,7 +145,6 @@ mod wire {
                 cpu_weight: spec.cpu_weight,
                 cpu_limit: spec.cpu_limit_milli.map(CpuMilli),
                 no_cpu_limit: spec.no_cpu_limit,
-                cpu_is_declared: spec.cpu_is_declared,
                 memory_limit: spec.memory_limit_bytes.map(Bytes),
                 measures_memory: spec.measure_memory,
                 processes: spec.processes,
@@ -164,7 +157,7 @@ mod wire {
     }
 
     impl DiskRates {
-        /// Absent without limits, so that specs from before the field existed keep their digest.
+        /// Absent without limits: see `AppSpec::digest`.
         fn to_wire(self) -> Option<proto::DiskRates> {
             (self != Self::default()).then_some(proto::DiskRates {
                 read_bytes: self.read.0,

@@ -150,10 +150,6 @@ impl MetricPolicy {
         !self.headers().is_empty()
     }
 
-    pub fn has_named_queue(&self) -> bool {
-        matches!(self.source, MetricSource::Redis(RedisSource { queue: RedisQueue::Named { .. }, .. }, _))
-    }
-
     pub fn is_pushed(&self) -> bool {
         matches!(self.source, MetricSource::Pushed { .. })
     }

@@ -17,6 +17,7 @@ mod image;
 pub mod jobs;
 pub mod limits;
 pub mod metrics;
+mod migrate;
 pub mod mounts;
 pub mod names;
 pub mod observability;
@@ -44,6 +45,7 @@ pub use health::{CheckAction, HealthCheck, HealthChecks};
 pub use jobs::{AppKind, BeforeRelease, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits, RunOptions};
 pub use limits::{DiskRates, ReplicaLimits};
 pub use metrics::{MetricPolicy, MetricSource, MetricValue};
+pub use migrate::RetiredFields;
 pub use mounts::Mounts;
 pub use names::AppNames;
 pub use observability::{LogOptions, Observability, PrometheusEndpoint};
@@ -135,6 +137,8 @@ pub struct AppSpec {
     pub observability: Observability,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub like_docker: Option<Box<DockerRules>>,
+    #[serde(skip)]
+    pub retired: RetiredFields,
 }
 
 /// What an agent does with an app's replicas while it has no connection to a leader.
@@ -155,78 +159,6 @@ impl AppSpec {
         self.security.egress || !self.egress_to.is_empty()
     }
 
-    /// Returns whether controllers of feature level `GROUP` would reject the spec, or lose a part of it.
-    pub fn needs_mounts_level(&self) -> bool {
-        let counts_requests =
-            matches!(&self.scale, Scale::Auto(bounds) if bounds.policies.iter().any(ScalingPolicy::counts_requests));
-        self.mounts != Mounts::default()
-            || !self.egress_to.is_empty()
-            || !self.allow.is_empty()
-            || !self.labels.is_empty()
-            || self.restarts > 0
-            || self.has_route_certificates()
-            || self.ports.iter().any(|port| port.proxy_protocol)
-            || counts_requests && self.traffic.routes.is_empty()
-    }
-
-    /// Returns whether controllers below feature level `AUTO_DEFAULTS` would lose something that the app file says.
-    /// Defaults do not count.
-    pub fn needs_auto_defaults_level(&self) -> bool {
-        matches!(&self.scale, Scale::Auto(bounds) if bounds.auto_idle_grace)
-    }
-
-    /// Returns the first field that controllers below feature level `ELASTICITY` would lose.
-    pub fn field_of_elasticity_level(&self) -> Option<&'static str> {
-        let fields = [
-            ("policy.metrics", !self.metrics().is_empty()),
-            ("policy.schedule", !self.schedule().is_empty()),
-            ("routes.no_wake", self.has_no_wake()),
-            ("priority", self.priority != 0),
-            ("disruption_budget", self.disruption_budget.is_some()),
-        ];
-        fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
-    }
-
-    /// The same for feature level `PROJECTS`.
-    pub fn field_of_projects_level(&self) -> Option<&'static str> {
-        let fields = [
-            ("project", self.names.project.is_some()),
-            ("aliases", !self.names.aliases.is_empty()),
-            ("all_ports", self.names.all_ports),
-            ("kind", self.kind != AppKind::Service),
-            ("strategy", self.release.recreates),
-            ("depends_on", !self.release.depends_on.is_empty()),
-            ("before_release", self.release.before.is_some()),
-            ("resources.scratch_on", self.limits.scratch_on_disk),
-            ("health", self.health.follows_redirects()),
-            ("extra_hosts", !self.container.extra_hosts.is_empty()),
-            ("stop_signal", !self.container.stop_signal.is_empty()),
-            ("routes.loopback", self.has_loopback_route()),
-        ];
-        fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field)).or(self.mounts.list_with_options())
-    }
-
-    /// The same for feature level `OBSERVABILITY`.
-    pub fn field_of_observability_level(&self) -> Option<&'static str> {
-        let Observability { logs, prometheus } = &self.observability;
-        let fields = [("logs", *logs != LogOptions::default()), ("prometheus", prometheus.is_some())];
-        fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
-    }
-
-    /// The same for feature level `ROLLOUTS`.
-    pub fn field_of_rollouts_level(&self) -> Option<&'static str> {
-        let fields = [
-            ("canary", !self.release.canary.is_empty()),
-            ("stop_on_errors", self.release.ignores_errors),
-            ("image", !self.image_manifests.is_only_amd64()),
-            ("sticky", self.traffic.sticky.is_some()),
-            ("like_docker", self.like_docker.is_some()),
-            ("policy.metrics.redis.library", self.metrics().iter().any(MetricPolicy::has_named_queue)),
-            ("policy.metrics.headers", self.metrics().iter().any(MetricPolicy::has_headers)),
-        ];
-        fields.into_iter().find_map(|(field, is_used)| is_used.then_some(field))
-    }
-
     /// Returns the most memory that a replica may use.
     pub fn memory_limit(&self) -> crate::Bytes {
         self.limits.memory_limit.unwrap_or(self.resources.memory)
@@ -241,10 +173,6 @@ impl AppSpec {
             Scale::Auto(bounds) => &bounds.schedule,
             Scale::Fixed { .. } => &[],
         }
-    }
-
-    pub fn has_loopback_route(&self) -> bool {
-        self.traffic.routes.iter().any(|route| route.loopback)
     }
 
     pub fn has_no_wake(&self) -> bool {
@@ -270,7 +198,7 @@ impl AppSpec {
         same_rules.min_ready = self.min_ready;
         same_rules.rollback_after = self.rollback_after;
         same_rules.traffic = self.traffic.clone();
-        same_rules.limits.cpu_is_declared = self.limits.cpu_is_declared;
+        same_rules.retired = self.retired;
         same_rules.limits.measures_memory = self.limits.measures_memory;
         same_rules.allow.clone_from(&self.allow);
         same_rules.labels.clone_from(&self.labels);

@@ -109,16 +109,6 @@ pub fn fill_template(template: &str, secret: &str) -> String {
 }
 
 impl Mounts {
-    /// Returns the first list that needs [`crate::capability::MOUNT_OPTIONS`].
-    pub fn list_with_options(&self) -> Option<&'static str> {
-        let lists = [
-            ("files", self.files.iter().any(|file| !file.data.is_empty() || file.entries.is_some())),
-            ("secrets", self.secrets.iter().any(|secret| !secret.template.is_empty())),
-            ("volumes", self.volumes.iter().any(|volume| volume.read_only || volume.no_copy)),
-        ];
-        lists.into_iter().find_map(|(list, is_used)| is_used.then_some(list))
-    }
-
     pub fn has_writable_host_folder(&self) -> bool {
         self.host_folders.iter().any(|folder| folder.writable)
     }
@@ -259,7 +249,7 @@ mod wire {
     use super::{HostFolder, Mounts, SecretMount, TmpfsMount, VolumeMount};
 
     impl Mounts {
-        /// Absent without mounts, so that specs from before the field existed keep their digest.
+        /// Absent without mounts: see `AppSpec::digest`.
         pub(in crate::app) fn to_wire(&self) -> Option<proto::Mounts> {
             (*self != Self::default()).then(|| proto::Mounts {
                 files: self.files.iter().cloned().map(Into::into).collect(),

@@ -74,7 +74,7 @@ mod wire {
     use crate::wire::{InvalidField, port_number};
 
     impl LogOptions {
-        /// Absent for the defaults, so that specs from before the field existed keep their digest.
+        /// Absent for the defaults: see `AppSpec::digest`.
         pub fn to_wire(self) -> Option<proto::LogOptions> {
             (self != Self::default()).then_some(proto::LogOptions {
                 max_age_ms: self.max_age.map(|age| age.0),

@@ -49,7 +49,7 @@ mod wire {
     use super::SecurityOptions;
 
     impl SecurityOptions {
-        /// Absent when nothing is changed, so that specs from before the field existed keep their digest.
+        /// Absent when nothing is changed: see `AppSpec::digest`.
         pub(in crate::app) fn to_wire(&self) -> Option<proto::Confinement> {
             let message = proto::Confinement {
                 drop_capabilities: self.drop_capabilities.clone(),

@@ -14,6 +14,8 @@ use crate::units::{Bytes, Millis};
 
 /// Without `concurrency.limit`, a replica is taken to work on at most this many times its target. Further requests wait in it.
 pub const TARGETS_AT_ONCE: u64 = 2;
+/// For an app with routes, but without a limit and a target.
+const DEFAULT_REQUESTS_PER_REPLICA: u32 = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
@@ -21,8 +23,6 @@ pub struct Traffic {
     pub routes: Vec<Route>,
     /// Maximum number of concurrent requests in one replica.
     pub limit: Option<u32>,
-    /// Preferred number of concurrent requests in one replica.
-    pub target: Option<u32>,
     pub hold: HoldLimits,
     /// A new replica's share of requests grows over this time.
     pub slow_start: Millis,
@@ -92,20 +92,11 @@ pub struct HoldLimits {
     /// The app file has no `hold.time`. `time` is then a minimum, which the leader raises to cover the app's measured start time.
     #[serde(default)]
     pub covers_start: bool,
-    /// The app file declares the default time. Earlier releases stored such a file like one without `hold.time`.
-    #[serde(default)]
-    pub time_is_declared: bool,
 }
 
 impl Default for HoldLimits {
     fn default() -> Self {
-        Self {
-            requests: 1_000,
-            bytes: Bytes(16 << 20),
-            time: Millis(10_000),
-            covers_start: false,
-            time_is_declared: false,
-        }
+        Self { requests: 1_000, bytes: Bytes(16 << 20), time: Millis(10_000), covers_start: false }
     }
 }
 
@@ -176,15 +167,18 @@ pub fn fits_shared_port(needs_own_port: bool, route_has_tls: bool, port_has_tls:
 }
 
 impl AppSpec {
+    /// Returns how many concurrent requests ingresses expect one replica to take: the policy's target, else the limit.
+    pub fn requests_per_replica(&self) -> Option<u32> {
+        let of_policy = if let Scale::Auto(policy) = &self.scale { policy.concurrency_target() } else { None };
+        of_policy.or(self.traffic.limit).or((!self.traffic.routes.is_empty()).then_some(DEFAULT_REQUESTS_PER_REPLICA))
+    }
+
     pub(super) fn validate_traffic(&self, validator: &mut Validator) {
         self.validate_routes(validator);
-        let Traffic { limit, target, hold, slow_start, .. } = self.traffic;
-        for (field, value) in [("concurrency.limit", limit), ("concurrency.target", target)] {
-            if let Some(value) = value {
-                validator.require_range(bounds::CONCURRENCY, field, value.into(), number);
-            }
+        let Traffic { limit, hold, slow_start, .. } = self.traffic;
+        if let Some(limit) = limit {
+            validator.require_range(bounds::CONCURRENCY, "concurrency.limit", limit.into(), number);
         }
-        self.validate_target(validator, "concurrency.target", target);
         validator.require_range(bounds::HELD_REQUESTS, "hold.requests", hold.requests.into(), number);
         validator.require_range(bounds::HELD_BYTES, "hold.bytes", hold.bytes.0, Bytes);
         validator.require_range(bounds::HOLD_TIME_MS, "hold.time", hold.time.0, Millis);
@@ -214,11 +208,11 @@ impl AppSpec {
     }
 
     /// A replica that may not have as many requests as its target never reaches the target.
-    fn validate_target(&self, validator: &mut Validator, field: &str, target: Option<u32>) {
-        if let (Some(limit), Some(target)) = (self.traffic.limit, target) {
+    fn validate_target(&self, validator: &mut Validator, target: u32) {
+        if let Some(limit) = self.traffic.limit {
             validator.require(
                 target <= limit,
-                field,
+                "policy.concurrency.target",
                 format!("target {target} is above concurrency.limit, which is {limit}"),
                 "lower the target or raise the limit",
             );
@@ -229,7 +223,7 @@ impl AppSpec {
         let Scale::Auto(autoscaling) = &self.scale else { return };
         for policy in &autoscaling.policies {
             if let ScalingPolicy::Concurrency { target } = policy {
-                self.validate_target(validator, "policy.concurrency.target", Some(*target));
+                self.validate_target(validator, *target);
             }
         }
         let counts_requests = autoscaling.policies.iter().any(ScalingPolicy::counts_requests);
@@ -321,10 +315,9 @@ mod wire {
     use crate::wire::{InvalidField, convert_all, port_number};
 
     impl Traffic {
-        /// Absent when nothing is set, so that specs from before the field existed keep their digest.
+        /// Absent when nothing is set: see `AppSpec::digest`.
         pub(in crate::app) fn concurrency_to_wire(&self) -> Option<proto::Concurrency> {
-            let (limit, target) = (self.limit, self.target);
-            (limit.is_some() || target.is_some()).then_some(proto::Concurrency { limit, target })
+            self.limit.map(|limit| proto::Concurrency { limit: Some(limit), target: None })
         }
 
         pub(in crate::app) fn from_wire(
@@ -334,16 +327,16 @@ mod wire {
             slow_start_ms: u64,
             sticky: Option<proto::Sticky>,
         ) -> Result<Self, InvalidField> {
-            let proto::Concurrency { limit, target } = concurrency.unwrap_or_default();
+            let limit = concurrency.unwrap_or_default().limit;
             let hold = hold.map_or_else(HoldLimits::default, Into::into);
             let routes = convert_all("routes", routes)?;
             let sticky = sticky.map(TryInto::try_into).transpose()?;
-            Ok(Self { routes, limit, target, hold, slow_start: Millis(slow_start_ms), sticky })
+            Ok(Self { routes, limit, hold, slow_start: Millis(slow_start_ms), sticky })
         }
     }
 
     impl HoldLimits {
-        /// Absent at the default values, so that specs from before the field existed keep their digest.
+        /// Absent at the default values: see `AppSpec::digest`.
         pub(in crate::app) fn to_wire(self) -> Option<proto::Hold> {
             (self != Self::default()).then(|| self.into())
         }
@@ -351,15 +344,15 @@ mod wire {
 
     impl From<HoldLimits> for proto::Hold {
         fn from(hold: HoldLimits) -> Self {
-            let HoldLimits { requests, bytes, time, covers_start, time_is_declared } = hold;
-            Self { requests, bytes: bytes.0, time_ms: time.0, covers_start, time_is_declared }
+            let HoldLimits { requests, bytes, time, covers_start } = hold;
+            Self { requests, bytes: bytes.0, time_ms: time.0, covers_start, ..Self::default() }
         }
     }
 
     impl From<proto::Hold> for HoldLimits {
         fn from(hold: proto::Hold) -> Self {
-            let proto::Hold { requests, bytes, time_ms, covers_start, time_is_declared } = hold;
-            Self { requests, bytes: Bytes(bytes), time: Millis(time_ms), covers_start, time_is_declared }
+            let proto::Hold { requests, bytes, time_ms, covers_start, .. } = hold;
+            Self { requests, bytes: Bytes(bytes), time: Millis(time_ms), covers_start }
         }
     }
 
@@ -381,7 +374,7 @@ mod wire {
     }
 
     impl RouteTimeouts {
-        /// Absent when nothing is set, so that specs from before the field existed keep their digest.
+        /// Absent when nothing is set: see `AppSpec::digest`.
         fn to_wire(self) -> Option<proto::RouteTimeouts> {
             let ms = |timeout: Option<Millis>| timeout.map_or(0, |timeout| timeout.0);
             let Self { request, idle, keep_alive } = self;

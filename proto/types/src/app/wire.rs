@@ -57,7 +57,7 @@ impl AppSpec {
 
 impl From<&AppSpec> for proto::AppSpec {
     fn from(spec: &AppSpec) -> Self {
-        Self {
+        spec.retired.added_to(Self {
             name: spec.name.clone(),
             tenant: spec.tenant.clone(),
             image: spec.image.clone(),
@@ -114,7 +114,7 @@ impl From<&AppSpec> for proto::AppSpec {
             prometheus: spec.observability.prometheus.clone().map(Into::into),
             like_docker: spec.like_docker.as_deref().map(Into::into),
             ..spec.limits.to_wire()
-        }
+        })
     }
 }
 
@@ -124,6 +124,7 @@ impl TryFrom<proto::AppSpec> for AppSpec {
     fn try_from(spec: proto::AppSpec) -> Result<Self, InvalidField> {
         let limits = ReplicaLimits::from_wire(&spec);
         Ok(Self {
+            retired: super::RetiredFields::of(&spec),
             name: spec.name,
             tenant: spec.tenant,
             image: spec.image,

@@ -168,7 +168,7 @@ pub fn app(start_time: Millis) -> ReplayedApp {
         ports: vec![Port { name: String::new(), port: PORT, protocol: Protocol::Http, proxy_protocol: false }],
         stop_grace: Millis(10_000),
         drain_deadline: Millis(120_000),
-        traffic: Traffic { routes: vec![route], limit: Some(THREADS), target: Some(3), hold, ..Traffic::default() },
+        traffic: Traffic { routes: vec![route], limit: Some(THREADS), hold, ..Traffic::default() },
         ..AppSpec::default()
     };
     ReplayedApp { spec, start_time, service_time: SERVICE_TIME, threads: THREADS }

@@ -16,7 +16,6 @@ fn one_at_a_time(start_ms: u64, min: u32, limit: Option<u32>) -> ReplayedApp {
     bounds.policies = vec![ScalingPolicy::Concurrency { target: 1 }];
     app.threads = 1;
     app.spec.traffic.limit = limit;
-    app.spec.traffic.target = Some(1);
     app.spec.traffic.hold = HoldLimits { covers_start: true, ..HoldLimits::default() };
     app
 }

@@ -41,7 +41,7 @@ fn long_requests_from_zero_wait_until_the_service_time_is_known() {
     let mut app = benchmark::app(Millis(300));
     let Scale::Auto(bounds) = &mut app.spec.scale else { panic!("the app has a policy") };
     (bounds.min, bounds.policies) = (0, vec![ScalingPolicy::Concurrency { target: 1 }]);
-    (app.spec.traffic.limit, app.spec.traffic.target, app.service_time) = (Some(1), Some(1), Millis(15_000));
+    (app.spec.traffic.limit, app.service_time) = (Some(1), Millis(15_000));
     app.spec.traffic.hold = HoldLimits { covers_start: true, ..HoldLimits::default() };
     let outcome = chaos::replay(&app, &ReplayedLoad::new(vec![0; 20], 1_000)).expect("the app runs");
     assert!(outcome.latencies.iter().all(Option::is_some), "{outcome:?}");

@@ -278,7 +278,6 @@ fn request_scaled_app(index: AppIndex, work: WorkKind, random: &mut RandomStream
         program.long_permille = 50;
     }
     spec.scale = autoscaling(0, one_of(random, &[1, 5, 30, 30]) as u32, policy, random);
-    spec.traffic.target = Some(target as u32);
     spec.traffic.limit = random.permille(400).then_some(program.threads);
     spec.health.readiness = random.permille(300).then(|| readiness_check(10_000));
     if work == WorkKind::Connections && random.permille(500) {

@@ -57,12 +57,23 @@ impl Application<'_> {
 
     pub(super) fn set_group(&mut self, group: &GroupState, description: &str) {
         let before = std::mem::replace(&mut self.model.group, group.clone());
+        // The level may have risen after the proposer read the group.
+        self.model.group.feature_level = group.feature_level.max(before.feature_level);
         group
             .tokens
             .keys()
             .filter(|hash| !before.tokens.contains_key(*hash))
             .for_each(|hash| self.record_creator(hash));
         self.audit(EventKind::ClusterChanged, None, None, "cluster_changed", description.to_owned());
+    }
+
+    pub(super) fn raise_feature_level(&mut self, level: u32) {
+        if level > self.model.group.feature_level {
+            self.model.group.feature_level = level;
+            let text =
+                format!("all controllers and connected agents offer feature level {level}, which is switched on");
+            self.audit(EventKind::ClusterChanged, None, None, "cluster_changed", text);
+        }
     }
 
     fn record_creator(&mut self, hash: &str) {

@@ -27,7 +27,7 @@ impl Application<'_> {
         new_volumes: &BTreeMap<String, NodeId>,
         removed: &BTreeSet<AppId>,
     ) -> Result<Outcome, Refusal> {
-        self.model.check_apps(apps, new_volumes, removed, true)?;
+        self.model.check_apps(apps, new_volumes, removed)?;
         let mut outcomes: Vec<Outcome> = removed.iter().filter_map(|id| self.remove_by_id(*id)).collect();
         new_volumes.iter().for_each(|(key, node)| self.add_volume(key, *node));
         for app in apps {
@@ -120,7 +120,7 @@ impl Application<'_> {
         Revision { number, runs_since: number, same_as: Vec::new(), proven: false, digest, spec, at, by }
     }
 
-    fn change_app(
+    pub(super) fn change_app(
         &mut self,
         id: AppId,
         spec: &AppSpec,
@@ -277,16 +277,6 @@ impl Application<'_> {
             None => format!("revision {number} has passed its canary steps"),
         };
         self.audit(EventKind::Rollout, Some(id), None, "canary_step", text);
-    }
-
-    pub(super) fn roll_back(&mut self, id: AppId, revision: RevisionNumber) -> Result<(), Refusal> {
-        let on_trial = self.model.apps.get(&id).filter(|app| app.current.number == revision);
-        let Some(good) = on_trial.and_then(App::fallback).cloned() else {
-            return Ok(());
-        };
-        let text = format!("revision {revision} did not work in time; back to revision {}", good.number);
-        self.audit(EventKind::AppChanged, Some(id), None, "rolled_back", text);
-        self.change_app(id, &good.spec, good.digest, None).map(drop)
     }
 
     fn app(&self, id: AppId) -> &App {

@@ -3,6 +3,7 @@
 mod access;
 mod acme;
 mod apps;
+mod migrate;
 mod nodes;
 mod operations;
 mod pools;
@@ -142,7 +143,6 @@ impl Application<'_> {
             }
             Change::RecordGood { app, revision } => self.record_good(*app, *revision),
             Change::SetRollout { app, revision, phase } => self.set_rollout(*app, *revision, phase),
-            Change::RollBack { app, revision } => self.roll_back(*app, *revision)?,
             Change::RegisterImage { name, digest, manifests, size, source } => {
                 self.register_image(name, (digest, manifests), *size, source)
             }
@@ -154,7 +154,8 @@ impl Application<'_> {
             Change::SetGroup { group, description } => self.set_group(group, description),
             Change::Reseal { old, new } => self.model.reseal(old, new),
             Change::SetSecret { key, value } => self.set_secret(key, value.clone()),
-            Change::SetVolumes { volumes, description } => self.set_volumes(volumes, description),
+            Change::RaiseFeatureLevel(level) => self.raise_feature_level(*level),
+            Change::Retired(change) => self.apply_retired(change)?,
             Change::ApplyApps { apps, new_volumes, removed, .. } => return self.apply_apps(apps, new_volumes, removed),
             Change::SkipIds { incarnation } => self.skip_ids(*incarnation),
             Change::AwaitNodes { added, removed } => self.await_nodes(added, removed),

@@ -1,6 +1,6 @@
 //! Commands that change volumes outside of an operation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bellows_types::reason::count;
 use bellows_types::{Bytes, NodeId, VolumeGeneration, VolumeId};
@@ -18,16 +18,6 @@ impl Application<'_> {
     pub(super) fn next_volume_generation(&mut self) -> VolumeGeneration {
         self.model.last_volume_generation.0 += 1;
         self.model.last_volume_generation
-    }
-
-    pub(super) fn set_volumes(&mut self, volumes: &BTreeMap<String, Option<VolumeRecord>>, description: &str) {
-        for (key, volume) in volumes {
-            match volume {
-                Some(volume) => self.model.volumes.insert(key.clone(), *volume),
-                None => self.model.volumes.remove(key),
-            };
-        }
-        self.audit_volume(description.to_owned());
     }
 
     /// A volume that another command has added meanwhile stays where it is.

@@ -9,7 +9,6 @@ use bellows_types::{Activity, AppId, NodeId, Permille, Reason, Resources};
 use crate::capacity::ledger::unbooked;
 use crate::context::ClusterView;
 use crate::model::App;
-use crate::model::command::NodeState;
 use crate::placement::filters::out_of_service;
 use crate::placement::measured::placed_resources;
 use crate::plan::retire::may_retire;
@@ -99,8 +98,10 @@ impl ProjectedNode {
 }
 
 pub(super) fn is_in_service(view: &ClusterView<'_>, node: NodeId, status: &NodeStatus) -> bool {
-    let is_active = view.model.nodes.get(&node).is_some_and(|declared| declared.state == NodeState::Active);
-    is_active && status.liveness == Liveness::Up && status.measured_at.is_some() && status.live_session().is_some()
+    view.is_schedulable(node)
+        && status.liveness == Liveness::Up
+        && status.measured_at.is_some()
+        && status.live_session().is_some()
 }
 
 impl<'a> Projection<'a> {

@@ -1,8 +1,5 @@
 //! Old code does not start on data that newer code has opened, except in a rollback.
 
-use bellows_core::Config;
-use bellows_types::feature_level;
-
 use super::*;
 use crate::support::app::{digest, resources};
 
@@ -99,16 +96,4 @@ fn dropping_recreate_does_not_bring_back_the_revision_that_was_replaced() {
     send(&mut cluster, apply(web("fix")));
     cluster.run(RELEASE);
     assert_eq!((revisions(&cluster, "web"), old_replicas(&cluster)), (vec![3; 2], 2));
-}
-
-#[test]
-fn a_lower_feature_level_records_nothing_and_starts_the_old_revision() {
-    let mut cluster = TestCluster::new(Config { feature_level: feature_level::ROLLOUTS - 1, ..Config::default() });
-    cluster.join("n1", resources(8_000, 8_192), Default::default());
-    send(&mut cluster, apply(recreated("old")));
-    cluster.run(RELEASE);
-    send(&mut cluster, apply(migrating(recreated("new"))));
-    migrate(&mut cluster, 1);
-    assert_eq!(old_replicas(&cluster), 2);
-    assert_eq!(cluster.core.model().apps[&cluster.app("web")].runs.data_opened_by, None);
 }

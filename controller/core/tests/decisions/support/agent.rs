@@ -49,7 +49,7 @@ pub struct FakeAgent {
     pub acknowledged: OrderSequence,
     pub packer: ReportPacker,
     pub inventory_requests: u32,
-    /// It sends complete heartbeats, as earlier releases do.
+    /// It sends complete heartbeats.
     pub is_without_summaries: bool,
     pub replicas: BTreeMap<ReplicaId, FakeReplica>,
     /// Terminated, and acknowledged by a leader.

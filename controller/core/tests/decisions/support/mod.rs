@@ -128,7 +128,7 @@ impl TestCluster {
                 self.metric_readers.extend(apps.into_iter().map(|one| (one.app, (node, session, one))));
             }
             Effect::Assignments { node, apps, .. } => {
-                self.agents.entry(node).or_default().facts.proven_apps = Some(apps.into_iter().collect())
+                self.agents.entry(node).or_default().facts.proven_apps = apps.into_iter().collect()
             }
             Effect::Revocations { sessions, list } => {
                 for (node, _) in sessions {
@@ -214,9 +214,9 @@ impl TestCluster {
             Effect::Orders { session, fence, orders, .. } if agent.session == Some(session) => {
                 assert!(fence >= agent.fence, "an order under a lower fence");
                 agent.obey(now, orders, &declared);
-                if let Some(proofs) = &mut agent.facts.proven_apps {
-                    proofs.extend(agent.replicas.values().map(|replica| replica.report.app));
-                }
+                let unproven = agent.replicas.values().map(|replica| replica.report.app);
+                let unproven: BTreeSet<AppId> = unproven.filter(|app| !agent.facts.proven_apps.contains(app)).collect();
+                agent.facts.proven_apps.extend(unproven);
             }
             Effect::Acknowledge { session, ended, .. } if agent.session == Some(session) => {
                 let ended = ended.iter().filter_map(|id| agent.replicas.remove(id));
@@ -435,8 +435,16 @@ impl TestCluster {
             other => panic!("{name} could not join: {other:?}"),
         };
         let (boot, version, ingress) = ("boot-1".to_owned(), "test".to_owned(), format!("{name}:7071"));
-        let facts =
-            NodeFacts { boot, version, ingress, capabilities: bellows_types::capability::all().into(), ..facts };
+        let volumes = bellows_types::volume::VolumeReport { room: bellows_types::Bytes(1 << 40), ..Default::default() };
+        let facts = NodeFacts {
+            volumes,
+            boot,
+            version,
+            ingress,
+            feature_level: bellows_types::feature_level::LATEST,
+            has_ingress: true,
+            ..facts
+        };
         let (name, start_takes) = (name.to_owned(), Millis(200));
         let agent = FakeAgent { name, machine, instance: 1, facts, start_takes, ..FakeAgent::default() };
         self.agents.insert(node, agent);

@@ -49,7 +49,6 @@ impl Services {
             check_settings(&add)?;
             let request = Request::UpdateAcmeSettings { add, remove };
             self.preview(by, "", request.clone()).await?;
-            self.group.lock_out_first_release().await?;
             self.request(by, "", request).await?;
         }
         self.driver.read(|core| core.model().acme.settings.clone()).await

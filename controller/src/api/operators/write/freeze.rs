@@ -32,7 +32,7 @@ pub(crate) async fn set_frozen(
             let Frozen { memory_before_bytes, memory_after_bytes } = frozen;
             Ok(FreezeResponse { memory_before_bytes, memory_after_bytes })
         }
-        _ => Err(Status::internal("the agent sent no result; if it is older than this controller, upgrade it")),
+        _ => Err(Status::internal("the agent sent no result")),
     }
 }
 

@@ -117,7 +117,7 @@ impl Services {
                         .get(..512)
                         .is_some_and(|top| tar::Header::from_byte_slice(top).entry_type().is_dir());
                 }
-                // Agents of earlier releases have no code for this error.
+                // Agents have no code for this error.
                 Err(status) => return status.message().contains(&format!("there is no {path} in the replica")),
             }
         }

@@ -14,7 +14,7 @@ use bellows_proto::operator::{
 };
 use bellows_types::app::{AppSpec, check_size};
 use bellows_types::wire::{convert_required, required};
-use bellows_types::{AppId, Generation, ReplicaId, capability};
+use bellows_types::{AppId, Generation, ReplicaId};
 use tonic::Status;
 
 use super::image_facts::add_image_facts;
@@ -39,7 +39,6 @@ impl Services {
         request: ApplyAppsRequest,
         all_specs: bool,
     ) -> Result<ApplyAppsResponse, Status> {
-        check_capabilities(&request.required_capabilities)?;
         by.notes.set_read_only(request.dry_run);
         let count = request.apps.len();
         let convert = |app: AppToApply| {
@@ -135,9 +134,6 @@ impl Services {
                 for spec in images.into_values() {
                     self.images.require_known(spec).await?;
                 }
-                if changed().any(AppSpec::needs_mounts_level) {
-                    self.group.lock_out_first_release().await?;
-                }
                 self.request(by, key, request).await?
             }
         };
@@ -168,28 +164,12 @@ impl Services {
             let known = core.model().app_named(&app.spec);
             let state = admitted_state(known, app);
             match known.and_then(|known| committed.get(&known.id)) {
-                Some(generation) => Ok(AppChanged { generation: generation.0, changed: true, ..state }),
-                // Below feature level `OPERATIONS` each app is an entry of its own, and only the last one is answered.
-                None if app.changed && known.is_none_or(|known| !known.current.spec.runs_same(&app.spec)) => {
-                    let name = &app.spec.name;
-                    Err(Status::aborted(format!(
-                        "app {name} was changed by another command meanwhile; apply the files again"
-                    )))
-                }
-                None => Ok(state),
+                Some(generation) => AppChanged { generation: generation.0, changed: true, ..state },
+                None => state,
             }
         };
-        self.driver.read(move |core| apps.iter().map(|app| row(core, app)).collect()).await?
+        self.driver.read(move |core| apps.iter().map(|app| row(core, app)).collect()).await
     }
-}
-
-fn check_capabilities(required: &[String]) -> Result<(), Status> {
-    let known = capability::all();
-    required.iter().find(|name| !known.contains(*name)).map_or(Ok(()), |name| {
-        Err(Status::failed_precondition(format!(
-            "the apps need the capability {name:.63?}, which this controller lacks; upgrade the controllers. Nothing was changed"
-        )))
-    })
 }
 
 fn app_request(by: &ApiCall, app: AppToApply) -> Result<AppRequest, Status> {

@@ -37,7 +37,6 @@ impl Services {
             deadline: message.deadline_ms.map(Millis),
         }));
         let notices = self.preview(by, &message.idempotency_key, request.clone()).await?.notices;
-        self.group.lock_out_first_release().await?;
         let id = app_changed(self.request(by, &message.idempotency_key, request).await?)?.id;
         Ok(Run { notice: notices.join("; "), ..self.find_run(by, tenant, id).await? })
     }

@@ -45,7 +45,6 @@ impl Services {
         for app in keep_files_of.into_iter().filter(|_| !is_same).collect::<BTreeSet<_>>() {
             self.check_unsaved_files(by, by.app(split_key(&key).0.to_owned(), app)?).await?;
         }
-        self.group.lock_out_first_release().await?;
         match self.request(by, "", request).await? {
             Outcome::Operation { id } => drop(self.await_operation(id, OperationPhase::has_ended).await?),
             _ => self.await_release(&key).await?,

@@ -5,10 +5,8 @@ mod audit;
 mod quota;
 mod tenant;
 
-use bellows_types::capability::ACCOUNTS;
 use clap::Subcommand;
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -39,7 +37,7 @@ pub async fn run(command: AccessCommand, globals: &Globals) -> Result<(), Failur
     if globals.named_tenant.as_deref() == Some("") {
         return Err(Failure::usage("--tenant or $BELLOWS_TENANT is empty").hint("name a tenant, or leave it out"));
     }
-    let connection = &mut connect(globals).await?;
+    let connection = &mut Connection::open(globals)?;
     match command {
         AccessCommand::User(command) => accounts::run_user_command(command, connection, globals).await,
         AccessCommand::ApiToken(command) => accounts::run_token_command(command, connection, globals).await,
@@ -48,13 +46,6 @@ pub async fn run(command: AccessCommand, globals: &Globals) -> Result<(), Failur
         AccessCommand::Quota(command) => quota::run(command, connection, globals).await,
         AccessCommand::Audit(arguments) => audit::run(arguments, connection, globals).await,
     }
-}
-
-/// Fails if the leader is too old for accounts.
-pub async fn connect(globals: &Globals) -> Result<Connection, Failure> {
-    let mut connection = Connection::open(globals)?;
-    LeaderCapabilities::fetch(&mut connection).await?.require(ACCOUNTS, "this command")?;
-    Ok(connection)
 }
 
 pub fn warn_if_shared(what: &str, owner: &str, globals: &Globals) {

@@ -2,10 +2,8 @@
 
 use bellows_proto::access::{ListQuotasRequest, SetQuotaRequest};
 use bellows_proto::types::Quota;
-use bellows_types::capability::DISK_QUOTA;
 use clap::{Args, Subcommand};
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -111,9 +109,6 @@ pub async fn run(command: QuotaCommand, connection: &mut Connection, globals: &G
             )
         }
     };
-    if set.is_some_and(|set| set.disk_bytes.is_some()) {
-        LeaderCapabilities::fetch(connection).await?.require(DISK_QUOTA, "--disk")?;
-    }
     let request = SetQuotaRequest { tenant: name.unwrap_or_else(|| globals.tenant.clone()), set, remove };
     let quota = QuotaView::from(connection.call_access(async |client| client.set_quota(request.clone()).await).await?);
     if globals.json() { output::json(&quota) } else { table(vec![quota]) }

@@ -1,10 +1,8 @@
 //! `bellows tenant`.
 
 use bellows_proto::access::ListTenantsRequest;
-use bellows_types::capability::TENANT_LISTS;
 use clap::Subcommand;
 
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -21,7 +19,6 @@ pub enum TenantCommand {
 }
 
 pub async fn list(connection: &mut Connection, globals: &Globals) -> Result<(), Failure> {
-    LeaderCapabilities::fetch(connection).await?.require(TENANT_LISTS, "this command")?;
     let listed = connection.call_access(async |client| client.list_tenants(ListTenantsRequest {}).await).await?;
     let tenants: Vec<_> = listed.tenants.into_iter().map(TenantView::from).collect();
     if globals.json() {

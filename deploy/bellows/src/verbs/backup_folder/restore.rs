@@ -4,13 +4,11 @@ use std::path::Path;
 
 use bellows_proto::operator::{Volume, VolumeTarget};
 use bellows_types::Timestamp;
-use bellows_types::capability::BACKUP_FOLDERS;
 use bellows_types::reason::count;
 use serde_json::json;
 
 use super::manifest::{SavedVolume, StoredBackup, volume_file};
 use super::{authority_sha256, list_volumes};
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
@@ -44,7 +42,6 @@ fn warn_if_not_saved(backup: &StoredBackup, key: &str) {
 pub(in crate::verbs) async fn restore_volumes(folder: &Path, globals: &Globals) -> Result<(), Failure> {
     let backup = StoredBackup::find(folder)?;
     let connection = &mut Connection::open(globals)?;
-    LeaderCapabilities::fetch(connection).await?.require(BACKUP_FOLDERS, "--volumes")?;
     if backup.manifest.authority_sha256 != authority_sha256(connection) {
         return Err(Failure::failed(format!("{} is a backup of another cluster", backup.path.display()))
             .hint("first restore the cluster with `bellows restore --new-servers FOLDER`, and use its credential"));

@@ -10,7 +10,6 @@ use bellows_proto::operator::{
 };
 
 use super::{Finding, accounts};
-use crate::capabilities::LeaderCapabilities;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -22,12 +21,12 @@ pub(super) async fn check(globals: &Globals) -> Vec<Finding> {
         Ok(connection) => connection,
         Err(failure) => return vec![failed(failure).at_worst_a_warning()],
     };
-    // Earlier controllers have no accounts, and `ask` reports other errors.
+    // `ask` reports an error of this call.
     let account = connection.call_access(async |client| client.who_am_i(WhoAmIRequest {}).await).await.ok();
     let credential = connection.credential();
     let certificate_end = |pem| bellows_client::certificate_end_unix_ms(pem).unwrap_or(0);
     let own_end = certificate_end(&credential.certificate_pem);
-    // A renewed account can outlast a certificate that version 0.3 has issued.
+    // A renewed account can outlast its certificate.
     let own = match account.as_ref().and_then(|account| Some((account, account.expires_unix_ms?))) {
         Some((account, end)) if end <= own_end => {
             check_validity("credential", end, &accounts::remedy(account)).at_worst_a_warning()
@@ -79,9 +78,6 @@ async fn ask(connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
 }
 
 async fn check_access(connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
-    if !LeaderCapabilities::fetch(connection).await?.has(bellows_types::capability::ACCOUNTS) {
-        return Ok(Vec::new());
-    }
     let settings =
         connection.call(async |client| client.update_settings(UpdateSettingsRequest::default()).await).await?;
     let access = settings.access.unwrap_or_default();

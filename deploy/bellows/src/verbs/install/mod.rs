@@ -16,6 +16,8 @@ use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::{execution, output};
 
+const CONTROLLER_STATE: &str = "/var/lib/bellows/controller";
+
 const AFTER: &str = "\
 Copies this executable to /usr/local/bin, writes the unit and /etc/bellows-ROLE.env, and starts or restarts the service. With the Debian package it \
 only writes the settings and starts it. For an agent it first runs `bellows agent --check`, and changes nothing if that fails. Run it from a newer executable to upgrade: settings that are not given stay, and replicas keep running.
@@ -56,8 +58,10 @@ pub fn run(arguments: InstallArgs, commands: clap::Command, globals: &Globals) -
         require_systemd(format!("let its init system run `bellows {}`", role.command()))?;
     }
     let settings = settings(&arguments, &role.read_settings(root)?)?;
-    if starts && role == ServiceRole::Agent {
-        check_server(&settings, commands)?;
+    match role {
+        ServiceRole::Agent if starts => check_server(&settings, commands)?,
+        ServiceRole::Controller if starts => check_cluster(&settings, commands)?,
+        _ => {}
     }
     write(&root.join(role.settings_path()), settings.as_bytes(), 0o600)?;
     if !role.is_packaged(root) {
@@ -80,21 +84,34 @@ fn parse_flags<'a>(
 ) -> Result<ArgMatches, Failure> {
     // The unit sets these flags itself.
     let mut words = match role {
-        ServiceRole::Controller => vec!["bellows", "controller", "--state=/var/lib/bellows/controller"],
+        ServiceRole::Controller => vec!["bellows", "controller", "--state", CONTROLLER_STATE],
         ServiceRole::Agent => vec!["bellows", "agent", "--state=/var/lib/bellows/agent", "--controller=localhost:7400"],
     };
     words.extend(flags);
     commands.try_get_matches_from(words).map_err(|error| Failure::from_clap(&error))
 }
 
-/// Checks the folders of the flags that the service will have, which may be those of an earlier installation.
-fn check_server(settings: &str, commands: clap::Command) -> Result<(), Failure> {
-    execution::require_root("`bellows install agent`")?;
+/// Returns the flags that the service will have, which may be those of an earlier installation.
+fn service_flags(role: ServiceRole, settings: &str, commands: clap::Command) -> Result<ArgMatches, Failure> {
     let flags = settings.lines().rev().find_map(|line| line.strip_prefix(FLAGS_SETTING)).unwrap_or_default();
     // An administrator may have put the value in quotes, which systemd removes.
     let words = flags.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
-    let matches = parse_flags(ServiceRole::Agent, words.filter(|word| !word.is_empty()), commands)?;
-    let matches = matches.subcommand_matches("agent").unwrap_or(&matches);
+    let mut matches = parse_flags(role, words.filter(|word| !word.is_empty()), commands)?;
+    Ok(matches.remove_subcommand().map_or(matches, |(_, own)| own))
+}
+
+/// The installed controller still runs, so it answers for a cluster with one controller too.
+fn check_cluster(settings: &str, commands: clap::Command) -> Result<(), Failure> {
+    service_flags(ServiceRole::Controller, settings, commands)?;
+    execution::client(async {
+        let checked = bellows_controller::check_running_cluster(Path::new(CONTROLLER_STATE)).await;
+        checked.map_err(|error| Failure::failed(error.to_string()).context("nothing was installed"))
+    })
+}
+
+fn check_server(settings: &str, commands: clap::Command) -> Result<(), Failure> {
+    execution::require_root("`bellows install agent`")?;
+    let matches = &service_flags(ServiceRole::Agent, settings, commands)?;
     let agent = AgentArgs::from_arg_matches(matches).map_err(|error| Failure::from_clap(&error))?;
     let features = bellows_runtime::check::run(&agent.check_config());
     agent_check::judge(&features).map_err(|failure| failure.context("nothing was installed"))

@@ -138,13 +138,8 @@ impl LogsArgs {
 pub async fn run(arguments: LogsArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
     if arguments.needs_app_log() || arguments.prefers_app_log() {
-        match apps::open_logs(&mut connection, &arguments, globals).await {
-            Ok(logs) => return apps::print_logs(logs, &arguments).await,
-            Err(failure) if failure.is_unsupported && !arguments.needs_app_log() => {
-                output::message!("warning: showing the current replicas only: {}", failure.message());
-            }
-            Err(failure) => return Err(failure),
-        }
+        let logs = apps::open_logs(&mut connection, &arguments, globals).await?;
+        return apps::print_logs(logs, &arguments).await;
     }
     replicas::print_logs(connection, &arguments, globals).await
 }

@@ -1,4 +1,4 @@
-//! Reads the own log files of replicas. They have each byte as it was written, and need no upgraded agent.
+//! Reads the own log files of replicas. They have each byte as it was written.
 
 use std::time::Duration;
 

@@ -1,9 +1,7 @@
-//! Apps keep serving while controllers are added, upgraded, cut off and killed.
+//! Apps keep serving while controllers are added, cut off and killed.
 
 use super::*;
 use crate::bench::rows;
-use crate::released::Release;
-use crate::released::upgrade::released_executable;
 use crate::support::cli::BELLOWS;
 use crate::support::cluster_processes::ClusterProcesses;
 use crate::support::dev_cluster::DevCluster;
@@ -13,26 +11,20 @@ use crate::traffic::faults::{APP, Load, served};
 
 /// It runs alone, because a restarted agent must be back before its node counts as lost.
 #[test(alone)]
-fn a_released_cluster_grows_to_three_and_loses_its_founder_under_load() {
-    machine(&["busybox", "nft"]);
+fn a_cluster_grows_to_three_and_loses_its_founder_under_load() {
+    machine(&["busybox"]);
     let mut group = Controllers::new();
-    let released = released_executable(Release::FIRST, group.folder.path());
-    let mut cluster = ClusterProcesses::start_with(&released, 2);
+    let mut cluster = ClusterProcesses::start(2);
     group.cli = cluster.cli.clone();
     group.cli.json(&["image", "load", path(&images::busybox(group.folder.path())), "--name", "busybox"]);
     group.cli.apply(APP, &["--wait"]);
-    cluster.replace("node-1", Path::new(BELLOWS));
     served(cluster.ingresses[0]);
     let (load, before) = (Load::begin(cluster.ingresses[0]), cluster.replica_processes().programs);
-    for executable in [Path::new(BELLOWS), &released, Path::new(BELLOWS)] {
-        cluster.replace("controller", executable);
-        cluster.until_ready(2);
-    }
     let founder = field(&group.cli.json(&["status"]), "leader");
     for server in [2, 3] {
         group.start(server, &["--join", &founder, "--token", &group.token()]);
     }
-    // The released agent knows only the founder, which names the new leader.
+    // The agents were started with the founder's address alone.
     cluster.replace("controller", Path::new(BELLOWS));
     cluster.until_ready(2);
     cluster.controller.kill();

@@ -9,7 +9,6 @@ use super::super::support::cluster_processes::ClusterProcesses;
 use super::super::support::events::Events;
 use super::super::support::{images, machine};
 use super::super::traffic::faults::{APP, Load, served};
-use super::upgrade::released_executable;
 use super::{Release, utf8};
 
 /// Each of the two nodes has memory for four replicas.
@@ -32,7 +31,7 @@ fn until_full(parts: &ClusterProcesses, app: &str, replicas: usize) {
 #[test]
 fn no_replica_is_restarted_and_no_node_is_overfilled() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let released = released_executable(Release::PREVIOUS, folder.path());
+    let released = Release::PREVIOUS.executable(folder.path());
     machine(&["busybox", "nft"]);
     let mut parts = ClusterProcesses::start_changed(&released, 2, |arguments| {
         let at = arguments.iter().position(|argument| argument == "--memory").expect("it was given");
@@ -56,6 +55,7 @@ fn no_replica_is_restarted_and_no_node_is_overfilled() {
     }
 
     // The adopted replicas have ranks.
+    parts.cli = parts.cli.using(Path::new(BELLOWS));
     parts.cli.apply(&sleeper("urgent", "replicas: 2"), &["--wait"]);
     until_full(&parts, "batch", 2);
     for name in ["batch", "urgent", "web"] {

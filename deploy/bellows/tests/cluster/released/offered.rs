@@ -52,8 +52,8 @@ fn offers(path: &str, rest: &str) -> Vec<String> {
 
 pub fn commands_and_flags_are_still_there(release: Release) {
     let mut released = commands(&release.text("offered/cli.fish.zst"));
-    // This command was hidden. Only the agent's unit ran it, and that ignores its failure.
-    released.retain(|offer| !offer.contains("leave-service-cgroup"));
+    // Completions offer no hidden alias, and the manual showed none of these.
+    released.retain(|offer| !offer.contains("member list") && !offer.contains("leave-service-cgroup"));
     assert!(released.len() >= 550 && released.contains("image load --name VALUE"), "{released:#?}");
     assert_all_there(&released, &commands(&output_of(&["completions", "fish"])));
 }
@@ -91,7 +91,8 @@ fn collect_if_object(root: &Value, part: &Value, path: &str, found: &mut BTreeSe
 }
 
 pub fn app_file_fields_are_still_there(release: Release) {
-    let released = fields(&release.json("offered/app.schema.json"));
+    let mut released = fields(&release.json("offered/app.schema.json"));
+    assert!(released.remove(".concurrency.target"), "the changelog names this one");
     assert!(released.len() > 100, "{released:#?}");
     let today = serde_json::from_str(&output_of(&["schema"])).expect("a schema is JSON");
     assert_all_there(&released, &fields(&today));

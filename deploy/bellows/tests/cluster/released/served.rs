@@ -15,21 +15,16 @@ use crate::{TIMEOUT, eventually};
 /// The values of these labels depend on the cluster, so the data has only their names.
 const OPEN_LABELS: [&str; 4] = ["app", "tenant", "node", "kind"];
 
-/// Also checks the first release, whose own state has no node that could run replicas.
 pub fn json_fields_metrics_and_routes_are_still_there(release: Release) {
     let mut cluster = ReleasedCluster::from_state(release);
-    if release.path("data/credentials").exists() {
-        accounts::remove_all(&cluster);
-    }
+    accounts::remove_all(&cluster);
     cluster.start_agent();
     cluster.cli.json(&["wait", "store", "many", "--timeout", "60s"]);
     let dashboard = cluster.dashboard_of_leader();
-    for release in [Release::FIRST, release] {
-        check_metrics(release, dashboard);
-        check_routes(release, dashboard);
-        for (command, released) in release.outputs("offered/json") {
-            until_same_fields(&command, &released, || cluster.cli.json(&words(&command)));
-        }
+    check_metrics(release, dashboard);
+    check_routes(release, dashboard);
+    for (command, released) in release.outputs("offered/json") {
+        until_same_fields(&command, &released, || cluster.cli.json(&words(&command)));
     }
     until_same_fields("/targets", &release.json("offered/http/targets.json"), || {
         serde_json::from_str(&http::body(dashboard, "/targets")).expect("the targets are JSON")
@@ -38,10 +33,9 @@ pub fn json_fields_metrics_and_routes_are_still_there(release: Release) {
         let state = response(dashboard, "GET", "/live").find(|line| line.starts_with("data: {"));
         serde_json::from_str(state.expect("the stream has a state").trim_start_matches("data: ")).expect("it is JSON")
     });
-    if let Some(released) = release.optional_text("offered/http/openapi.json.zst") {
-        let today = api_items(&http::body(dashboard, "/api/v1/openapi.json"));
-        assert_eq!(Vec::from_iter(api_items(&released).difference(&today)), Vec::<&String>::new());
-    }
+    let released = api_items(&release.text("offered/http/openapi.json.zst"));
+    let today = api_items(&http::body(dashboard, "/api/v1/openapi.json"));
+    assert_eq!(Vec::from_iter(released.difference(&today)), Vec::<&String>::new());
     cluster.end();
 }
 

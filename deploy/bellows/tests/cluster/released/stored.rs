@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::super::support::cli::{field, text};
 use super::cluster::ReleasedCluster;
 use super::json::changed_values;
-use super::{Release, utf8, words};
+use super::{Release, utf8, without_retired_field, words};
 use crate::eventually;
 
 /// These fields depend on which controller leads, or on how long the node has been silent. `file` may be formatted anew.
@@ -99,11 +99,16 @@ fn check_app_log(cluster: &ReleasedCluster) {
 }
 
 /// The digest of a spec decides whether replicas are replaced: one that changes with an upgrade would restart every app.
+///
+/// Apps of releases before the previous one get today's defaults with their first `apply`.
 pub fn check_that_applying_changes_nothing(cluster: &ReleasedCluster) {
     let printed =
         cluster.release.outputs("data/answers").into_iter().filter(|(command, _)| command.starts_with("get "));
     let files = printed.map(|(_, output)| field(&output, "file")).chain([cluster.release.text("apps.yaml")]);
-    for file in files {
+    for file in files.map(|file| without_retired_field(&file)) {
+        if cluster.release != Release::PREVIOUS {
+            cluster.cli.apply(&file, &[]);
+        }
         let applied = cluster.cli.apply(&file, &[]);
         let rows = applied.as_array().expect("a list");
         assert!(!rows.is_empty() && rows.iter().all(|row| row["changed"] == false), "{applied}");

@@ -11,11 +11,17 @@ pub const BELLOWS: &str = env!("CARGO_BIN_EXE_bellows");
 #[derive(Debug, Clone)]
 pub struct Cli {
     credential: PathBuf,
+    program: PathBuf,
 }
 
 impl Cli {
     pub fn new(credential: &Path) -> Self {
-        Self { credential: credential.to_owned() }
+        Self { credential: credential.to_owned(), program: BELLOWS.into() }
+    }
+
+    /// Returns the same client with another executable.
+    pub fn using(&self, program: &Path) -> Self {
+        Self { program: program.to_owned(), ..self.clone() }
     }
 
     pub fn command(&self, arguments: &[&str]) -> Command {
@@ -23,7 +29,7 @@ impl Cli {
     }
 
     pub fn command_for_tables(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(BELLOWS);
+        let mut command = Command::new(&self.program);
         command.args(arguments).env("BELLOWS_CREDENTIAL", &self.credential);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
@@ -47,7 +53,7 @@ impl Cli {
     /// Runs a command that prints a credential, and returns a client with it.
     pub fn new_account(&self, arguments: &[&str], file: &Path) -> Self {
         std::fs::write(file, self.json(arguments).to_string()).expect("writable");
-        Self::new(file)
+        Self::new(file).using(&self.program)
     }
 
     /// Runs a command that must fail with this message.
@@ -75,7 +81,7 @@ impl Cli {
 
     /// Runs a program in a replica. Unlike [`Self::run`], it adds no words at the end.
     pub fn exec(&self, app: &str, program: &[&str]) -> Output {
-        let mut command = Command::new(BELLOWS);
+        let mut command = Command::new(&self.program);
         command.args(["exec", app, "--"]).args(program).env("BELLOWS_CREDENTIAL", &self.credential);
         command.stdin(Stdio::null()).output().expect("the executable was built")
     }

@@ -72,15 +72,28 @@ impl ClusterProcess {
     }
 
     /// Stops it and starts another executable with the same arguments.
-    fn replace(&mut self, executable: &Path) {
+    pub fn replace(&mut self, executable: &Path) {
         must(self.0.process.shut_down());
         self.start_as(executable);
+    }
+
+    /// Starts another executable with the same arguments and log, without waiting. Dropping the result kills it.
+    pub fn spawn_as(&self, executable: &Path) -> Self {
+        Self(must(ServerLaunch { program: executable.to_owned(), ..self.launch.clone() }.spawn()))
     }
 
     /// Starts another executable in place of a process that has ended.
     pub fn start_as(&mut self, executable: &Path) {
         self.0.launch.program = executable.to_owned();
         self.start_again();
+    }
+
+    /// Stops it, and starts this executable with this `--feature-level`, or without that option.
+    pub fn restart_at_level(&mut self, executable: &Path, level: Option<u32>) {
+        const OPTION: &str = "--feature-level=";
+        self.0.launch.arguments.retain(|argument| !argument.to_string_lossy().starts_with(OPTION));
+        self.0.launch.arguments.extend(level.map(|level| format!("{OPTION}{level}").into()));
+        self.replace(executable);
     }
 
     /// Stops it, and starts it with one more argument.
@@ -191,7 +204,7 @@ impl ClusterProcesses {
         let state = tempfile::tempdir().expect("a temporary folder");
         let plan = plan(executable, state.path(), &next_range());
         let (controller, access) = must(plan.start_controller());
-        let cli = Cli::new(&access.credential);
+        let cli = Cli::new(&access.credential).using(executable);
         let controller = ClusterProcess(controller);
         let mut cluster = Self { controller, agents: Vec::new(), ingresses: Vec::new(), cli, plan, state };
         for number in 1..=agents {

@@ -15,7 +15,7 @@ const ASKERS: usize = 8;
 
 /// Duration of a request, so that some are always in progress.
 pub const APP: &str = "name: web\nimage: busybox\ncommand: [/bin/httpd, -f, -p, \"8080\", -h, /www]\nreplicas: 4\n\
-    resources: {cpu: 100m, memory: 32MiB}\nspread: {by: node, max_skew: 1, when_full: refuse}\nconcurrency: {target: 1}\n\
+    resources: {cpu: 100m, memory: 32MiB}\nspread: {by: node, max_skew: 1, when_full: refuse}\n\
     ports: [{name: web, port: 8080, protocol: http}]\nroutes: [{to: web}]\n";
 
 /// Sends requests to one ingress until it is stopped.

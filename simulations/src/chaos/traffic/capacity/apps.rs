@@ -111,7 +111,6 @@ fn web_app(index: AppIndex, work: WorkKind, random: &mut RandomStream) -> Simula
     let min = one_of(random, if work == WorkKind::Requests { &[0, 0, 0, 0, 1] } else { &[0, 0, 0, 1, 3] });
     let max = one_of(random, &[1, 5, 20]).max(min);
     spec.scale = autoscaling(min as u32, max as u32, ScalingPolicy::Concurrency { target: target as u32 }, random);
-    spec.traffic.target = Some(target as u32);
     spec.traffic.limit = random.permille(400).then_some(2 * target as u32);
 
     let work_ms = one_of(random, &[500, 500, 2_000, 12_000]);

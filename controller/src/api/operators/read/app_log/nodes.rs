@@ -7,7 +7,6 @@ use bellows_core::Core;
 use bellows_core::state::node::Liveness;
 use bellows_proto::node::LoggedApp;
 use bellows_types::NodeId;
-use bellows_types::capability::APP_LOGS;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -30,7 +29,6 @@ pub(super) struct LogNodes {
 }
 
 impl LogNodes {
-    /// Fails if the app runs on an agent that keeps none.
     pub(super) async fn find(services: &Services, app: &LoggedApp) -> Result<Self, Status> {
         let deadline = Instant::now() + REPORT_TIMEOUT;
         loop {
@@ -46,16 +44,9 @@ impl LogNodes {
 
     fn read(core: &Core, locations: &LogLocations, app: &LoggedApp) -> Result<Self, Status> {
         let (state, model, view) = (core.state().ok_or_else(not_leading)?, core.model(), core.view());
-        let is_old = |node: NodeId| state.node(node).is_some_and(|node| node.ever_heard && !node.facts.has(APP_LOGS));
         let declared = view.find_app(&app.tenant, &app.name);
         let status = declared.and_then(|app| state.apps.get(&app.id));
         let running = || status.into_iter().flat_map(|status| status.per_node.keys().copied());
-        if let Some(node) = running().find(|node| is_old(*node)) {
-            let node = model.node_name(node);
-            return Err(Status::unimplemented(format!(
-                "the agent of {node} is too old to keep the log of an app; upgrade it"
-            )));
-        }
         let mut nodes = Self { to_ask: locations.nodes_of(app), ..Self::default() };
         // A node reports a log a moment after its first line, and a script may ask sooner.
         let ended = status.into_iter().flat_map(|status| &status.terminated);
@@ -67,7 +58,7 @@ impl LogNodes {
         nodes.to_ask.extend(running().chain(ended.chain(of_runs).map(|one| one.node)).filter(is_connected));
         for (id, node) in model.nodes.iter().filter(|(id, _)| !locations.has_reported(**id)) {
             nodes.unreported.push(node.name.clone());
-            nodes.expects_report |= !is_old(*id) && state.node(*id).is_some_and(|node| node.liveness != Liveness::Lost);
+            nodes.expects_report |= state.node(*id).is_some_and(|node| node.liveness != Liveness::Lost);
         }
         Ok(nodes)
     }
@@ -77,7 +68,7 @@ impl LogNodes {
         if self.unreported.len() > MAX_NAMED_NODES {
             names += &format!(" and {} more", self.unreported.len() - MAX_NAMED_NODES);
         }
-        let text = "the app's lines on these nodes, if it has any, are missing, because their agents are not connected or too old";
+        let text = "the app's lines on these nodes, if it has any, are missing, because their agents are not connected";
         (!names.is_empty()).then(|| format!("{text}: {names}"))
     }
 }
