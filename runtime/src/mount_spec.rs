@@ -85,8 +85,7 @@ impl fmt::Debug for MountedEntryKind {
 }
 
 /// How the container's first process attaches the tree of a mount.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum AttachMode {
     Whole,
     /// The tree becomes read-only when the mount points of later mounts exist in it.

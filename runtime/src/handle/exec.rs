@@ -15,7 +15,7 @@ use super::launchers::{LauncherOutcome, Launchers};
 use super::{ContainerExit, Error, process_identity};
 use crate::kernel::cgroup::{JoinMethod, NodeCgroup};
 pub use crate::launch::wire::TerminalSize;
-use crate::launch::wire::{self, EnterRequestRef, EnterTask, StepFailure, SupervisorReport};
+use crate::launch::wire::{self, EnterRequest, EnterTask, LauncherRequest, StepFailure, SupervisorReport};
 use crate::spec::{ContainerId, ContainerSpec};
 
 /// From the request to the program's execution: usually some milliseconds, on an overloaded machine some hundreds.
@@ -206,8 +206,11 @@ fn enter(
             JoinMethod::WriteProcs(procs) => fds.extend(procs.iter().map(|procs| procs.as_fd())),
             JoinMethod::CloneInto(dir) => fds.push(dir.as_fd()),
         }
-        let spec = &ContainerSpec { oom_score: container.oom_score(), ..spec.clone() };
-        let request = EnterRequestRef { spec, task, into_cgroup: matches!(joining, JoinMethod::CloneInto(_)) };
+        let request = LauncherRequest::Enter(Box::new(EnterRequest {
+            spec: ContainerSpec { oom_score: container.oom_score(), ..spec.clone() },
+            task: task.clone(),
+            into_cgroup: matches!(joining, JoinMethod::CloneInto(_)),
+        }));
         let outcome = launchers.request(&request, &fds, cgroups);
         outcome.map_err(|source| Error::EnterLauncher { id: spec.id.clone(), source })
     })?;

@@ -12,7 +12,7 @@ use super::config::LauncherCommand;
 use super::cpu_pin::CpuPin;
 use super::process_identity;
 use crate::kernel::cgroup::{CgroupError, NodeCgroup};
-use crate::launch::wire::{self, Encode, LauncherReply, StepFailure};
+use crate::launch::wire::{self, LauncherReply, LauncherRequest, StepFailure};
 use crate::launch::{CPU_VARIABLE, DETACHED_LAYERS_VARIABLE, LAUNCHER_VARIABLE, LaunchPhase, LayerMode, SOCKET_FD};
 
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +90,7 @@ impl Launchers {
     /// launcher cannot have read it, which a reset connection proves.
     pub fn request(
         &self,
-        request: &impl Encode,
+        request: &LauncherRequest,
         fds: &[BorrowedFd<'_>],
         cgroups: &NodeCgroup,
     ) -> Result<LauncherOutcome, LauncherError> {
@@ -193,7 +193,7 @@ impl Launcher {
         }
     }
 
-    fn exchange(&mut self, request: &impl Encode, fds: &[BorrowedFd<'_>]) -> io::Result<Option<LauncherOutcome>> {
+    fn exchange(&mut self, request: &LauncherRequest, fds: &[BorrowedFd<'_>]) -> io::Result<Option<LauncherOutcome>> {
         wire::send(self.socket.as_fd(), request, fds)?;
         let Some((reply, fds)) = wire::receive::<LauncherReply>(self.socket.as_fd(), &mut self.buffer)? else {
             return Ok(None);

@@ -13,7 +13,7 @@ use super::retained_mounts::RetainedMounts;
 use super::slots::Slot;
 use super::{Error, LaunchTimings, RunningContainer, Runtime, adopt, mounts};
 use crate::kernel::cgroup::JoinMethod;
-use crate::launch::wire::LaunchRequestRef;
+use crate::launch::wire::{LaunchRequest, LauncherRequest};
 use crate::launch::{LaunchPhase, RootfsOrigin, now_ns};
 use crate::mount_spec::MountSource;
 use crate::spec::ContainerSpec;
@@ -184,18 +184,20 @@ impl Runtime {
             None if spec.egress => (self.config.nameservers.clone(), String::new()),
             None => Default::default(),
         };
-        let request = LaunchRequestRef {
-            spec,
+        let request = LaunchRequest {
+            spec: spec.clone(),
             address: slot.network.address,
             first_id: slot.first_id,
-            nameservers: &nameservers,
-            search_domain: &search_domain,
+            nameservers,
+            search_domain,
+            mount_targets: spec.mounts.iter().map(|mount| (mount.target.clone(), mount.source.attach_mode())).collect(),
             layer_mode: self.slots.factory().layer_mode(),
             rootfs: origin,
             into_cgroup: matches!(joining, JoinMethod::CloneInto(_)),
         };
         let requested_ns = now_ns();
-        let outcome = self.launchers.request(&request, &fds, &self.slots.factory().cgroups);
+        let outcome =
+            self.launchers.request(&LauncherRequest::Launch(Box::new(request)), &fds, &self.slots.factory().cgroups);
         let outcome = outcome.map_err(|source| Error::Launcher { id: spec.id.clone(), source })?;
         started(slot, spec, requested_ns, outcome)
     }

@@ -7,7 +7,6 @@ pub(crate) mod bundle;
 pub(crate) mod child;
 mod child_init;
 mod child_paths;
-mod codec;
 mod context;
 pub(crate) mod describe;
 mod devices;

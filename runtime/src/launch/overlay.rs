@@ -21,7 +21,7 @@ pub const LAYER_DIRS: [&str; 2] = ["image", "writable"];
 const PROBE_BYTES: u64 = 64 << 10;
 
 /// How the overlay receives its layers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum LayerMode {
     /// By descriptors of detached mounts (Linux 6.15). The mounts are kept and reused, and all containers share one device layer.
     Detached,

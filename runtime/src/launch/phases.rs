@@ -3,15 +3,12 @@
 macro_rules! phases {
     ($($name:ident = $text:literal,)*) => {
         /// A phase of a launch.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        #[repr(u8)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
         pub enum LaunchPhase {
             $($name,)*
         }
 
         impl LaunchPhase {
-            const ALL: &[Self] = &[$(Self::$name),*];
-
             /// Returns the description for people.
             pub fn name(self) -> &'static str {
                 match self {
@@ -53,24 +50,4 @@ phases! {
     Ended = "program, init and namespaces ended",
     Reaped = "exit read, slot released",
     Forgotten = "record blank, directory released",
-}
-
-impl TryFrom<u8> for LaunchPhase {
-    type Error = u8;
-    fn try_from(code: u8) -> Result<Self, u8> {
-        Self::ALL.get(usize::from(code)).copied().ok_or(code)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn codes_round_trip() {
-        for phase in LaunchPhase::ALL {
-            assert_eq!(LaunchPhase::try_from(*phase as u8), Ok(*phase));
-        }
-        assert_eq!(LaunchPhase::try_from(255), Err(255));
-    }
 }

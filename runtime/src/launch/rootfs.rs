@@ -19,8 +19,7 @@ use crate::spec::ContainerSpec;
 use crate::steps::ETC_FILES;
 
 /// Where a launch gets its root file system from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum RootfsOrigin {
     /// The launcher makes it during the launch.
     MadeByLauncher,

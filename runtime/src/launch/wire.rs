@@ -1,10 +1,6 @@
 //! The protocol between runtime and launcher: one packet in each direction, with descriptors attached. Both are the same executable, so the
 //! protocol has no versions.
 
-mod encoding;
-#[cfg(test)]
-mod tests;
-
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::net::{IpAddr, Ipv4Addr};
@@ -15,9 +11,9 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, sendmsg,
 };
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::codec::{PacketReader, PacketWriter};
 use super::overlay::LayerMode;
 use super::phases::LaunchPhase;
 use super::rootfs::RootfsOrigin;
@@ -29,71 +25,40 @@ pub const PACKET_BYTES: usize = 160 << 10;
 /// Nine, and one for each cgroup hierarchy.
 const MAX_DESCRIPTORS: usize = 64;
 
-/// A type that can be written into a packet.
-pub trait Encode: Sized {
-    fn write(&self, to: &mut PacketWriter);
-}
-
-/// A type that can be read from a packet.
-pub trait Decode: Sized {
-    fn read(from: &mut PacketReader<'_>) -> io::Result<Self>;
-}
-
 /// A request to launch a container. Attached descriptors: image tree, network namespace, its sysfs, two log files, record; with
 /// [`LayerMode::Detached`] the device tree (both trees with shifted owners); writable layer and overlay if they exist already, or a kept root; the mounts;
 /// the file system of a writable layer on disk; then the cgroup files to write to, or the cgroup directory in which to create the process.
-#[derive(Debug)]
-pub struct LaunchRequestRef<'a> {
-    pub spec: &'a ContainerSpec,
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaunchRequest {
+    /// Its mounts are not transmitted.
+    pub spec: ContainerSpec,
     pub address: Ipv4Addr,
     /// First host id of the slot's range.
     pub first_id: u32,
     /// For `/etc/resolv.conf`.
-    pub nameservers: &'a [IpAddr],
+    pub nameservers: Vec<IpAddr>,
     /// Empty for none.
-    pub search_domain: &'a str,
+    pub search_domain: String,
+    pub mount_targets: Vec<(PathBuf, AttachMode)>,
     pub layer_mode: LayerMode,
     pub rootfs: RootfsOrigin,
     /// Whether the last descriptor is a cgroup directory for CLONE_INTO_CGROUP.
     pub into_cgroup: bool,
 }
 
-/// A [`LaunchRequestRef`] as the launcher receives it. Tenant, image path, CPU weight and egress are not transmitted, because the runtime
-/// handles them.
-#[derive(Debug)]
-pub struct LaunchRequest {
-    pub spec: ContainerSpec,
-    pub address: Ipv4Addr,
-    pub first_id: u32,
-    pub nameservers: Vec<IpAddr>,
-    pub search_domain: String,
-    pub mount_targets: Vec<(PathBuf, AttachMode)>,
-    pub layer_mode: LayerMode,
-    pub rootfs: RootfsOrigin,
-    pub into_cgroup: bool,
-}
-
 /// A request to start a process in a running container. Attached descriptors: control socket, pidfd of the container's init, standard input,
 /// output and error (unless it gets a terminal), then the cgroup files to write to or the cgroup directory.
-#[derive(Debug)]
-pub struct EnterRequestRef<'a> {
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnterRequest {
     /// Names the container, the program and its user. Tenant and image path are ignored.
-    pub spec: &'a ContainerSpec,
-    pub task: &'a EnterTask,
+    pub spec: ContainerSpec,
+    pub task: EnterTask,
     /// Whether the last descriptor is a cgroup directory.
     pub into_cgroup: bool,
 }
 
-/// An [`EnterRequestRef`] as the launcher receives it.
-#[derive(Debug)]
-pub struct EnterRequest {
-    pub spec: ContainerSpec,
-    pub task: EnterTask,
-    pub into_cgroup: bool,
-}
-
 /// The task of a process that enters a container.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EnterTask {
     /// Execute a program with the three attached streams.
     Execute,
@@ -110,20 +75,20 @@ pub enum EnterTask {
 }
 
 /// Terminal size in characters.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TerminalSize {
     pub columns: u16,
     pub rows: u16,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LauncherRequest {
     Launch(Box<LaunchRequest>),
     Enter(Box<EnterRequest>),
 }
 
 /// What the supervisor of a process in a container reports over the control socket. When the runtime closes its end, the process is killed.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SupervisorReport {
     /// The program has been executed. The outer end of its terminal is attached, if it has one.
     Started,
@@ -134,7 +99,7 @@ pub enum SupervisorReport {
 }
 
 /// The launcher's reply. A pidfd is attached on success.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LauncherReply {
     /// Sent once, when the launcher has started.
     Ready,
@@ -166,10 +131,9 @@ pub struct StepFailure {
     pub undo: Option<String>,
 }
 
-pub fn send<T: Encode>(socket: BorrowedFd<'_>, message: &T, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let mut packet = PacketWriter::default();
-    message.write(&mut packet);
-    if packet.0.len() > PACKET_BYTES {
+pub fn send<T: Serialize>(socket: BorrowedFd<'_>, message: &T, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
+    let packet = postcard::to_stdvec(message).map_err(io::Error::other)?;
+    if packet.len() > PACKET_BYTES {
         return Err(io::Error::new(ErrorKind::InvalidInput, "arguments and environment are longer than 160 KiB"));
     }
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
@@ -177,12 +141,15 @@ pub fn send<T: Encode>(socket: BorrowedFd<'_>, message: &T, fds: &[BorrowedFd<'_
     if !fds.is_empty() && !control.push(SendAncillaryMessage::ScmRights(fds)) {
         return Err(io::Error::new(ErrorKind::InvalidInput, "more descriptors than a packet can carry"));
     }
-    sendmsg(socket, &[IoSlice::new(&packet.0)], &mut control, SendFlags::NOSIGNAL)?;
+    sendmsg(socket, &[IoSlice::new(&packet)], &mut control, SendFlags::NOSIGNAL)?;
     Ok(())
 }
 
 /// Waits for one packet. Returns `None` when the other side has closed the socket.
-pub fn receive<T: Decode>(socket: BorrowedFd<'_>, buffer: &mut Vec<u8>) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
+pub fn receive<T: DeserializeOwned>(
+    socket: BorrowedFd<'_>,
+    buffer: &mut Vec<u8>,
+) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
     buffer.resize(PACKET_BYTES, 0);
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -208,9 +175,33 @@ pub fn receive<T: Decode>(socket: BorrowedFd<'_>, buffer: &mut Vec<u8>) -> io::R
     Ok(Some((decode(&buffer[..received.bytes])?, fds)))
 }
 
-fn decode<T: Decode>(bytes: &[u8]) -> io::Result<T> {
-    let mut reader = PacketReader(bytes);
-    let message = T::read(&mut reader)?;
-    reader.end()?;
-    Ok(message)
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    match postcard::take_from_bytes(bytes) {
+        Ok((message, [])) => Ok(message),
+        _ => Err(io::Error::new(
+            ErrorKind::InvalidData,
+            "the packet does not match this version of the launcher: restart the agent",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::ContainerId;
+
+    #[test]
+    fn a_request_is_read_back_and_a_damaged_one_is_rejected() {
+        let mut spec = ContainerSpec::new(ContainerId::new("web-1.2").expect("an id"), "/images/a", &["app", ""]);
+        spec.extra_hosts = vec![("me".into(), None), ("mail".into(), Some([192, 0, 2, 1].into()))];
+        let task = EnterTask::Unpack { path: "/srv/x".into(), must_be_directory: true };
+        let request = LauncherRequest::Enter(Box::new(EnterRequest { spec, task, into_cgroup: true }));
+        let packet = postcard::to_stdvec(&request).expect("encoded");
+        assert_eq!(decode::<LauncherRequest>(&packet).expect("read"), request);
+
+        for length in 0..packet.len() {
+            assert!(decode::<LauncherRequest>(&packet[..length]).is_err(), "{length} of {}", packet.len());
+        }
+        assert!(decode::<LauncherRequest>(&[&packet[..], b"x"].concat()).is_err());
+    }
 }
