@@ -169,8 +169,8 @@ impl<'a> ClusterView<'a> {
     /// Returns whether the app is one replica that speaks plain TCP. That is usually a cache or a queue, whose data would end with it.
     pub fn is_single_server(&self, app: &App) -> bool {
         let spec = &app.serving().spec;
-        let has_tcp = spec.ports.iter().any(|port| port.protocol == bellows_types::app::Protocol::Tcp);
-        self.wanted(app.id) == 1 && (has_tcp || (spec.names.all_ports && spec.ports.is_empty()))
+        let has_tcp = spec.ports().iter().any(|port| port.protocol == bellows_types::app::Protocol::Tcp);
+        self.wanted(app.id) == 1 && (has_tcp || (spec.template.network.all_ports && spec.ports().is_empty()))
     }
 
     /// A trial replica would take jobs, so none starts while an override or a schedule allows no replica.

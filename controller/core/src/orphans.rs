@@ -133,7 +133,7 @@ impl<'a> ClusterView<'a> {
         let name = spec.or(declared.map(|app| &*app.current.spec)).map(|spec| format!("{}/{}", spec.tenant, spec.name));
         let name = name.unwrap_or_else(|| "unknown".to_owned());
         let replicas = count(all.len() as u64, "replica", "replicas");
-        let image = spec.map(|spec| format!(" with image {}", spec.image)).unwrap_or_default();
+        let image = spec.map(|spec| format!(" with image {}", spec.template.main.image)).unwrap_or_default();
         let is_trial = all.iter().all(|replica| replica.placement.is_for_trial());
         let trial = if is_trial { ", started as a test replica that may not have passed its test" } else { "" };
         let (kind, last_part, description) = match declared {

@@ -59,7 +59,7 @@ impl<'a> ClusterView<'a> {
         // After a restore, a number that is not kept may lie in a range of revisions that it never belonged to.
         let unrecorded = self.spec_of(origin).filter(|_| app.revision(origin.revision).is_none());
         // With a volume, a release that the backup lacks has been serving since the restore.
-        if unrecorded.is_some_and(|spec| !spec.mounts.volumes.is_empty())
+        if unrecorded.is_some_and(|spec| !spec.volumes().is_empty())
             && origin.id.fence.incarnation != self.state.fence.incarnation
         {
             return true;

@@ -256,8 +256,8 @@ pub struct ImageFacts {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataFolder {
     pub path: String,
-    /// The volume for it, if the request has `image_volumes`.
-    pub volume: Option<VolumeMount>,
+    /// The volume for it and its size, if the request has `image_volumes`.
+    pub volume: Option<(VolumeMount, Bytes)>,
     /// The replica that runs now is known to have no files there.
     pub is_empty: bool,
 }

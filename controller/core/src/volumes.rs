@@ -35,8 +35,7 @@ impl<'a> ClusterView<'a> {
     /// Returns the largest size that the volume's apps declare.
     pub fn wanted_size(&self, key: &str) -> Bytes {
         let name = split_key(key).1;
-        let mounts = self.volume_users(key).flat_map(App::active_specs).flat_map(|spec| &spec.mounts.volumes);
-        Bytes(mounts.filter(|mount| mount.name == name).map(|mount| mount.size_bytes).max().unwrap_or(0))
+        self.volume_users(key).flat_map(App::active_specs).map(|spec| spec.volume_size(name)).max().unwrap_or_default()
     }
 
     /// Returns the file that the record names, if it is active.

@@ -95,8 +95,8 @@ impl Workload {
         let mut log = Log { index: u64::from(self.nodes) + 1 + u64::from(self.apps) };
         let mut declare = |app: u32, replicas: u32, memory: u64| {
             let plain = self.spec(self.apps + app);
-            let resources = Resources { memory: Bytes(memory), ..plain.resources };
-            let spec = Box::new(AppSpec { resources, scale: Scale::Fixed { replicas }, ..plain });
+            let resources = Resources { memory: Bytes(memory), ..plain.resources() };
+            let spec = Box::new(AppSpec { scale: Scale::Fixed { replicas }, ..plain }.with_resources(resources));
             log.commit(Change::ApplyApp { spec, digest: SpecDigest::default(), expected: None })
         };
         let running_apps = self.nodes / 10;
@@ -154,21 +154,7 @@ impl Workload {
         AppSpec {
             name: name(app),
             tenant: "default".to_owned(),
-            image: "bench:1".to_owned(),
-            image_digest: String::new(),
-            image_manifests: Default::default(),
-            command: Vec::new(),
-            args: Vec::new(),
-            env: BTreeMap::new(),
-            resources: Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) },
-            limits: ReplicaLimits {
-                processes: 100,
-                scratch: Bytes(1 << 20),
-                log: Bytes(1 << 20),
-                ..ReplicaLimits::default()
-            },
             scale: Scale::Fixed { replicas: 0 },
-            ports: Vec::new(),
             stop_grace: Millis(10_000),
             drain_deadline: Millis(30_000),
             constraints: Vec::new(),
@@ -177,9 +163,25 @@ impl Workload {
                 PlacementRule::MaxPerNode(most) => Some(most),
                 _ => None,
             },
-            on_disconnect: DisconnectPolicy::KeepRunning,
             ..AppSpec::default()
         }
+        .with_image("bench:1")
+        .with_resources(Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) })
+        .with_ports(Vec::new())
+        .with_template(|template| {
+            template.main.image_digest = String::new();
+            template.main.image_manifests = Default::default();
+            template.main.command = Vec::new();
+            template.main.args = Vec::new();
+            template.main.env = BTreeMap::new();
+            template.main.limits = ReplicaLimits {
+                processes: 100,
+                scratch: Bytes(1 << 20),
+                log: Bytes(1 << 20),
+                ..ReplicaLimits::default()
+            };
+            template.on_disconnect = DisconnectPolicy::KeepRunning;
+        })
     }
 }
 

@@ -81,7 +81,10 @@ pub(crate) fn name_volumes(image: &mut ImageFacts, wanted: &ImageVolumes) {
     for folder in &mut image.folders {
         let name = shortened(format!("{}--{}", wanted.prefix, dashed(&folder.path)).trim_end_matches('-').to_owned());
         let size_bytes = wanted.sizes.get(&name).copied().unwrap_or(DEFAULT_VOLUME_BYTES);
-        folder.volume = Some(VolumeMount { name, path: folder.path.clone(), size_bytes, ..VolumeMount::default() });
+        folder.volume = Some((
+            VolumeMount { name, path: folder.path.clone(), ..VolumeMount::default() },
+            bellows_types::Bytes(size_bytes),
+        ));
     }
 }
 
@@ -101,7 +104,7 @@ mod tests {
             &ImageVolumes { prefix: "shop--db".to_owned(), sizes: [("shop--db--data".to_owned(), 7)].into() },
         );
         let volumes = facts.folders.iter().flat_map(|folder| &folder.volume);
-        let volumes: Vec<_> = volumes.map(|volume| (&*volume.name, &*volume.path, volume.size_bytes)).collect();
+        let volumes: Vec<_> = volumes.map(|(volume, size)| (&*volume.name, &*volume.path, size.0)).collect();
         assert_eq!(volumes, [("shop--db--data", "/data", 7), ("shop--db--var-lib-my-db", "/var/lib/My_DB", 4 << 30)]);
         assert_eq!(facts.ports, [80, 81]);
         assert_eq!(facts.check, ["bash", "-c", "ping"]);

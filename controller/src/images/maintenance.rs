@@ -197,8 +197,12 @@ async fn ask_node(calls: &CallHub, name: String, node: NodeId, call: CallBody) -
 fn unused_names(core: &Core, is_old: impl Fn(bellows_types::Timestamp) -> bool) -> Vec<String> {
     let model = core.model();
     let digests = model.used_images();
-    let names: BTreeSet<&str> =
-        model.apps.values().flat_map(|app| app.revisions()).map(|revision| short_name(&revision.spec.image)).collect();
+    let names: BTreeSet<&str> = model
+        .apps
+        .values()
+        .flat_map(|app| app.revisions())
+        .map(|revision| short_name(&revision.spec.template.main.image))
+        .collect();
     let old = model.images.iter().filter(|(_, image)| image.is_pulled() && is_old(image.at));
     old.filter(|(name, image)| {
         !image.manifest_digests().any(|digest| digests.contains(digest))

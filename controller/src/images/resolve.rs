@@ -53,7 +53,8 @@ struct WantedImage {
 
 impl WantedImage {
     fn of(spec: &AppSpec) -> Self {
-        let AppSpec { tenant, name, image, image_digest, .. } = spec;
+        let AppSpec { tenant, name, .. } = spec;
+        let bellows_types::app::ContainerTemplate { image, image_digest, .. } = &spec.template.main;
         Self { tenant: tenant.clone(), app: name.clone(), name: image.clone(), digest: image_digest.clone() }
     }
 }
@@ -89,7 +90,8 @@ impl ImageService {
                     entry.insert(image)
                 }
             };
-            (spec.image_digest, spec.image_manifests) = ImageManifests::split(image.manifests.clone());
+            (spec.template.main.image_digest, spec.template.main.image_manifests) =
+                ImageManifests::split(image.manifests.clone());
             images.push(image.clone());
         }
         Ok(images)
@@ -153,9 +155,10 @@ impl ImageService {
             manifests.iter().try_fold(false, |found, manifest| Ok(found || store.has_blob(manifest)?))
         };
         match known {
-            KnownImage::Unknown if !self.on_disk(is_stored).await? => {
-                Err(Status::aborted(format!("image {} was removed meanwhile; apply the file again", spec.image)))
-            }
+            KnownImage::Unknown if !self.on_disk(is_stored).await? => Err(Status::aborted(format!(
+                "image {} was removed meanwhile; apply the file again",
+                spec.template.main.image
+            ))),
             _ => Ok(()),
         }
     }
@@ -311,13 +314,15 @@ fn look_up(core: &Core, wanted: &WantedImage) -> (TenantImage, KnownImage) {
     let revisions = view.find_app(&wanted.tenant, &wanted.app).into_iter().flat_map(|app| app.revisions());
     let own = revisions
         .map(|revision| &revision.spec)
-        .find(|spec| is_same_image(&spec.image, name) || spec.image_digest == *name);
+        .find(|spec| is_same_image(&spec.template.main.image, name) || spec.template.main.image_digest == *name);
     // Two images can have the same digest, and differ in another architecture.
     let by_name = (!wanted.digest.is_empty()).then(|| core.model().find_image(tenant, &wanted.name)).flatten();
     let record = by_name.filter(|(_, image)| image.digest == wanted.digest).or_else(|| image.find(core.model()));
     let known = match (record, own) {
         (Some((_, image)), _) if !image.is_pulled() => KnownImage::Loaded(image.manifests.to_digests(&image.digest)),
-        (_, Some(spec)) => KnownImage::Pinned(spec.image_manifests.to_digests(&spec.image_digest)),
+        (_, Some(spec)) => {
+            KnownImage::Pinned(spec.template.main.image_manifests.to_digests(&spec.template.main.image_digest))
+        }
         (Some((_, image)), None) => KnownImage::Pinned(image.manifests.to_digests(&image.digest)),
         (None, None) => KnownImage::Unknown,
     };

@@ -91,7 +91,7 @@ impl PoolSpec {
 
     /// Returns whether an empty server could run a replica of the app.
     pub fn suits(&self, app: &AppSpec) -> bool {
-        app.resources.fits(&self.size) && app.accepts_labels(&self.labels) && app.runs_on(self.architecture)
+        app.resources().fits(&self.size) && app.accepts_labels(&self.labels) && app.runs_on(self.architecture)
     }
 
     /// Returns whether a node with these labels counts for the headroom.

@@ -103,7 +103,7 @@ pub fn check_replayable(spec: &AppSpec) -> Result<(), ComparisonError> {
         Err(ComparisonError::MemoryPolicy(name))
     } else if spec.scale == (Scale::Fixed { replicas: 0 }) {
         Err(ComparisonError::NoReplicas(name))
-    } else if spec.ports.is_empty() {
+    } else if spec.ports().is_empty() {
         Err(ComparisonError::NoPort(name))
     } else {
         Ok(())

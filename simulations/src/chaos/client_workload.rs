@@ -134,24 +134,7 @@ pub(crate) fn spec_of(slot: usize, revision: u32, replicas: u32) -> AppSpec {
     AppSpec {
         name: format!("app-{slot}"),
         tenant: "default".to_owned(),
-        image: format!("image-{slot}:{revision}"),
-        image_digest: format!("sha256:{:064x}", slot as u64 * 1_000 + u64::from(revision)),
-        command: Vec::new(),
-        args: Vec::new(),
-        env: BTreeMap::new(),
-        resources: Resources { cpu: CpuMilli(cpu), memory: Bytes(cpu << 20) },
-        limits: ReplicaLimits {
-            processes: 100,
-            scratch: Bytes(64 << 20),
-            log: Bytes(16 << 20),
-            ..ReplicaLimits::default()
-        },
         scale: if slot == ELASTIC_SLOT { elastic() } else { Scale::Fixed { replicas } },
-        ports: if slot.is_multiple_of(2) {
-            vec![Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http, proxy_protocol: false }]
-        } else {
-            Vec::new()
-        },
         stop_grace: Millis(2_000),
         drain_deadline: Millis(6_000),
         constraints: if slot == 3 { vec![zone("a")] } else { Vec::new() },
@@ -161,13 +144,29 @@ pub(crate) fn spec_of(slot: usize, revision: u32, replicas: u32) -> AppSpec {
             5 => Some(2),
             _ => None,
         },
-        on_disconnect: if slot == 6 {
-            DisconnectPolicy::StopAfter(Millis(8_000))
-        } else {
-            DisconnectPolicy::KeepRunning
-        },
         ..AppSpec::default()
     }
+    .with_image(format!("image-{slot}:{revision}"))
+    .with_resources(Resources { cpu: CpuMilli(cpu), memory: Bytes(cpu << 20) })
+    .with_ports(if slot.is_multiple_of(2) {
+        vec![Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http, proxy_protocol: false }]
+    } else {
+        Vec::new()
+    })
+    .with_template(|template| {
+        template.main.image_digest = format!("sha256:{:064x}", slot as u64 * 1_000 + u64::from(revision));
+        template.main.command = Vec::new();
+        template.main.args = Vec::new();
+        template.main.env = BTreeMap::new();
+        template.main.limits = ReplicaLimits {
+            processes: 100,
+            scratch: Bytes(64 << 20),
+            log: Bytes(16 << 20),
+            ..ReplicaLimits::default()
+        };
+        template.on_disconnect =
+            if slot == 6 { DisconnectPolicy::StopAfter(Millis(8_000)) } else { DisconnectPolicy::KeepRunning };
+    })
 }
 
 /// Scales by CPU: busy replicas cause more of them, idle ones are removed down to one.

@@ -118,7 +118,7 @@ fn placement_rules(spec: &AppSpec) -> PlacementRules {
     PlacementRules {
         max_per_node: spec.max_per_node,
         zones: spec.constraints.first().map(|constraint| constraint.values.clone()),
-        may_end_cut_off: matches!(spec.on_disconnect, DisconnectPolicy::StopAfter(_)),
+        may_end_cut_off: matches!(spec.template.on_disconnect, DisconnectPolicy::StopAfter(_)),
     }
 }
 
@@ -257,7 +257,7 @@ impl Simulation {
     pub(crate) fn note_allowances(&mut self, number: ControllerIndex, allowances: &[agent::Allowance]) {
         for agent::Allowance { id, app, digest, .. } in allowances.iter().copied() {
             if let Some(spec) = find_spec(self.controllers[number].core.model(), app, digest) {
-                self.invariants.allowed.insert(id, StartTerms { app, resources: spec.resources });
+                self.invariants.allowed.insert(id, StartTerms { app, resources: spec.resources() });
             }
         }
     }
@@ -266,7 +266,7 @@ impl Simulation {
         match &order.action {
             OrderAction::Start { app, digest, .. } => {
                 let spec = find_spec(self.controllers[number].core.model(), *app, *digest);
-                let resources = spec.map(|spec| spec.resources).unwrap_or_default();
+                let resources = spec.map(|spec| spec.resources()).unwrap_or_default();
                 self.invariants.record_start(fence, order, *app, resources);
                 self.check_place(number, node, *app);
                 self.check_only_writer(number, node, *digest);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellows_core::input::{Request, RunRequest};
 use bellows_core::model::runs::{RunOutcome, RunTrigger};
 use bellows_core::view::settled::Settled;
-use bellows_types::app::{AppKind, BeforeRelease, DockerRules, JobSchedule, JobSpec, Overlap, RunLimits};
+use bellows_types::app::{BeforeRelease, JobSchedule, JobSpec, Overlap, RunLimits};
 use bellows_types::{AppId, AppSpec, ExitStatus, Millis, SpecDigest};
 
 use super::client_workload::{RequestTarget, spec_of};
@@ -65,16 +65,11 @@ impl JobWorkload {
     }
 
     fn next_spec(&mut self, name: &str) -> AppSpec {
-        let base = |replicas| AppSpec {
-            name: name.to_owned(),
-            image: format!("{name}:{}", self.revision),
-            ..spec_of(0, self.revision, replicas)
+        let base = |replicas| {
+            AppSpec { name: name.to_owned(), ..spec_of(0, self.revision, replicas) }
+                .with_image(format!("{name}:{}", self.revision))
         };
-        let job = |limits, schedule| AppSpec {
-            kind: AppKind::Job(JobSpec { limits, schedule }),
-            ports: Vec::new(),
-            ..base(0)
-        };
+        let job = |limits, schedule| base(0).with_ports(Vec::new()).with_job(JobSpec { limits, schedule });
         let overlap = if self.random.permille(500) { Overlap::Skip } else { Overlap::Replace };
         let schedule =
             JobSchedule { cron: "* * * * *".to_owned(), time_zone: "UTC".to_owned(), overlap, skips_missed: false };
@@ -82,10 +77,13 @@ impl JobWorkload {
             "once" => job(RunLimits::default(), None),
             "retrying" => job(RunLimits { retries: 2, deadline: Some(Millis(20_000)) }, None),
             "scheduled" => job(RunLimits::default(), Some(schedule)),
-            "seeder" => AppSpec { ports: Vec::new(), like_docker: Some(Box::default()), ..base(1) },
+            "seeder" => {
+                base(1).with_ports(Vec::new()).with_template(|template| template.like_docker = Some(Box::default()))
+            }
             "plain" => {
-                let rules = DockerRules { only_started: vec!["seeder".to_owned()], ..DockerRules::default() };
-                AppSpec { like_docker: Some(Box::new(rules)), ..base(1) }
+                let mut spec = base(1).with_template(|template| template.like_docker = Some(Box::default()));
+                spec.release.only_started = vec!["seeder".to_owned()];
+                spec
             }
             _ => base(self.random.between(1, 5) as u32),
         };
@@ -93,14 +91,15 @@ impl JobWorkload {
         spec.release.depends_on.extend((name == "dependent").then(|| "once".to_owned()));
         spec.release.depends_on.extend((name == "plain").then(|| "seeder".to_owned()));
         if name == "migrating" || (spec.release.recreates && self.random.permille(500)) {
-            spec.release.before = Some(BeforeRelease { args: vec!["migrate".to_owned()], ..BeforeRelease::default() });
+            spec.template.before_release =
+                Some(BeforeRelease { args: vec!["migrate".to_owned()], ..BeforeRelease::default() });
         }
         spec
     }
 }
 
 fn recreated_tag(spec: &AppSpec) -> Option<u32> {
-    spec.image.strip_prefix("recreating:")?.parse().ok()
+    spec.template.main.image.strip_prefix("recreating:")?.parse().ok()
 }
 
 impl Simulation {
@@ -139,10 +138,12 @@ impl Simulation {
 
     pub(crate) fn start_seeder(&mut self, server: ServerIndex, attempt: Attempt, digest: SpecDigest) {
         let Some(spec) = self.specs.get(&digest).filter(|spec| spec.name == "seeder") else { return };
-        let is_last = self.jobs.has_last_revisions && spec.image == format!("seeder:{}", self.jobs.revision);
+        let is_last =
+            self.jobs.has_last_revisions && spec.template.main.image == format!("seeder:{}", self.jobs.revision);
         self.jobs.last_seeder_runs += u32::from(is_last);
-        self.invariants
-            .require(self.jobs.last_seeder_runs <= 1, 70, || format!("{} runs again in {}", spec.image, attempt.0));
+        self.invariants.require(self.jobs.last_seeder_runs <= 1, 70, || {
+            format!("{} runs again in {}", spec.template.main.image, attempt.0)
+        });
         let fails = self.faults_active() && self.jobs.random.permille(300);
         let length = self.jobs.random.between(1, 12_000);
         self.schedule_runtime_event(
@@ -194,7 +195,7 @@ impl Simulation {
     pub(crate) fn end_job(&mut self, attempt: Attempt, run: AppId, digest: SpecDigest) {
         if self.jobs.succeeding.remove(&attempt) == Some(self.now) {
             self.jobs.succeeded_runs.insert(run);
-            self.jobs.succeeded_images.insert(self.specs[&digest].image.clone());
+            self.jobs.succeeded_images.insert(self.specs[&digest].template.main.image.clone());
         }
     }
 
@@ -202,24 +203,28 @@ impl Simulation {
     pub(crate) fn check_release_rules(&mut self, leader: ControllerIndex, app: AppId, digest: SpecDigest) {
         let Some(view) = self.controllers[leader].core.view().cluster().filter(|_| self.has_jobs()) else { return };
         let Some(spec) = find_spec(view.model, app, digest) else { return };
-        let migration = spec.release.before.as_ref().map(|_| spec.image.clone());
+        let migration = spec.template.before_release.as_ref().map(|_| spec.template.main.image.clone());
         let jobs = spec.release.depends_on.iter().filter(|name| *name != "seeder");
-        for awaited in jobs.map(|job| spec.image.replace(&spec.name, job)).chain(migration) {
+        for awaited in jobs.map(|job| spec.template.main.image.replace(&spec.name, job)).chain(migration) {
             let has_succeeded = self.jobs.succeeded_images.contains(&awaited);
-            self.invariants
-                .require(has_succeeded, 60, || format!("{} starts before {awaited} has succeeded", spec.image));
+            self.invariants.require(has_succeeded, 60, || {
+                format!("{} starts before {awaited} has succeeded", spec.template.main.image)
+            });
         }
         if let Some(tag) = recreated_tag(spec) {
             // No later leader can learn what a removed server has started.
             let known = self.jobs.newest_tags.iter().filter(|(server, _)| !self.servers[**server].removed);
             let newest = known.map(|(_, tag)| *tag).max().unwrap_or(0);
-            self.invariants.require(tag >= newest, 68, || format!("{} starts after tag {newest} has run", spec.image));
+            self.invariants.require(tag >= newest, 68, || {
+                format!("{} starts after tag {newest} has run", spec.template.main.image)
+            });
         }
         if view.model.active_run(app).is_some_and(|run| run.trigger == RunTrigger::BeforeRelease) {
             let can_return = !self.jobs.served.contains(&spec.name)
                 || view.model.app_named(spec).is_some_and(|owner| owner.is_on_trial());
-            self.invariants
-                .require(can_return, 22, || format!("the migration of {} leaves no revision to return to", spec.image));
+            self.invariants.require(can_return, 22, || {
+                format!("the migration of {} leaves no revision to return to", spec.template.main.image)
+            });
         }
         self.jobs.served.extend(spec.run_options().is_none().then(|| spec.name.clone()));
         let is_exclusive = view.model.active_run(app).is_some_and(|run| run.trigger != RunTrigger::Command);
@@ -228,10 +233,13 @@ impl Simulation {
             let other = &self.specs[&process.spec];
             // An attempt that was given up may still be stopping on a node that has returned.
             let is_awaited = view.model.active_run(process.app).is_some_and(|run| run.awaits(attempt.0));
-            let is_mixed = spec.name == "recreating" && other.image != spec.image && other.run_options().is_none();
+            let is_mixed = spec.name == "recreating"
+                && other.template.main.image != spec.template.main.image
+                && other.run_options().is_none();
             let conflicts = other.name == spec.name && (is_mixed || (is_exclusive && is_awaited));
-            self.invariants
-                .require(!conflicts, 61, || format!("{} starts beside {} of {}", spec.image, attempt.0, other.image));
+            self.invariants.require(!conflicts, 61, || {
+                format!("{} starts beside {} of {}", spec.template.main.image, attempt.0, other.template.main.image)
+            });
         }
     }
 

@@ -315,7 +315,7 @@ impl Simulation {
             self.advance_release(index, attempt, ReleaseStep::Ready, spec);
         }
         let (replica, attempt) = attempt;
-        let input = match self.specs.get(&spec).filter(|spec| spec.like_docker.is_some()) {
+        let input = match self.specs.get(&spec).filter(|spec| spec.template.like_docker.is_some()) {
             Some(spec) => {
                 let listeners =
                     agent::docker::ListeningPorts { reachable: spec.known_ports().collect(), ..Default::default() };

@@ -44,24 +44,27 @@ pub(crate) fn find_spec(
 
 pub(crate) fn run_spec(spec: &AppSpec) -> agent::RunSpec {
     agent::RunSpec {
-        image: spec.image_digest.clone(),
-        resources: spec.resources,
-        ready_port: spec.ports.first().map(|port| port.port),
+        image: spec.template.main.image_digest.clone(),
+        resources: spec.resources(),
+        ready_port: spec.ports().first().map(|port| port.port),
         stop_grace: spec.stop_grace,
-        on_disconnect: spec.on_disconnect,
-        docker: spec.like_docker.as_ref().map(|rules| {
-            let declared_ports = spec.ports.iter().map(|port| port.port).collect();
+        on_disconnect: spec.template.on_disconnect,
+        docker: spec.template.like_docker.as_ref().map(|rules| {
+            let declared_ports = spec.ports().iter().map(|port| port.port).collect();
             Box::new(agent::docker::DockerRunSpec { restart: rules.restart, declared_ports, exposed_ports: Vec::new() })
         }),
         memory: Box::new(agent::input::MemoryTerms {
             tenant: spec.tenant.clone(),
             priority: spec.priority,
-            limit: spec.limits.memory_limit,
+            limit: spec.template.main.limits.memory_limit,
         }),
-        all_ports: spec.names.all_ports,
+        all_ports: spec.template.network.all_ports,
         once: spec.run_options().map(|_| agent::input::SingleRun::Program),
-        has_volumes: spec.run_options().is_none() && !spec.mounts.volumes.is_empty(),
-        health: agent::Health { readiness: spec.health.readiness.as_ref().map(check), ..agent::Health::default() },
+        has_volumes: spec.run_options().is_none() && !spec.volumes().is_empty(),
+        health: agent::Health {
+            readiness: spec.template.main.health.readiness.as_ref().map(check),
+            ..agent::Health::default()
+        },
     }
 }
 

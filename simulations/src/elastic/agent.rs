@@ -96,7 +96,7 @@ impl SimulatedNode {
     pub fn run_spec(&mut self, digest: SpecDigest, spec: &AppSpec) -> agent::RunSpec {
         self.worker_specs.extend(spec.takes_jobs().then_some(digest));
         let mut run = crate::chaos::run_spec(spec);
-        run.health.startup = spec.ports.is_empty().then(|| Check {
+        run.health.startup = spec.ports().is_empty().then(|| Check {
             what: "a simulated check".to_owned(),
             initial_delay: START_TIME,
             period: START_TIME,

@@ -202,7 +202,7 @@ fn declared(flow: &SingleRequests) -> &App {
 }
 
 fn apply_change(flow: &mut SingleRequests, mut spec: AppSpec) {
-    spec.env.insert("VERSION".to_owned(), "2".to_owned());
+    spec.template.main.env.insert("VERSION".to_owned(), "2".to_owned());
     flow.cluster.request(Request::apply([spec]));
 }
 

@@ -108,16 +108,16 @@ fn apps(random: &mut RandomStream, is_read: bool) -> Vec<AppSpec> {
     };
     let mut apps = vec![
         AppSpec { disruption_budget: Some(DisruptionBudget::Replicas(1)), ..fixed_app("app-0", 3) },
-        AppSpec { resources: room_for(3), ..fixed_app("app-1", 1) },
+        fixed_app("app-1", 1).with_resources(room_for(3)),
         AppSpec { spread: spread("zone", WhenFull::Refuse), ..fixed_app("app-2", 4) },
         AppSpec { spread: spread("node", WhenFull::Relax), max_per_node: Some(2), ..fixed_app("app-3", 2) },
         AppSpec {
             scale: Scale::Auto(Autoscaling { metrics, ..policy(0, 20) }),
-            ports: Vec::new(),
             drain_deadline: TIME_FOR_JOB,
             ..fixed_app("worker", 0)
-        },
-        AppSpec { ports: Vec::new(), drain_deadline: TIME_FOR_JOB, ..fixed_app("app-4", 2) },
+        }
+        .with_ports(Vec::new()),
+        AppSpec { drain_deadline: TIME_FOR_JOB, ..fixed_app("app-4", 2) }.with_ports(Vec::new()),
         AppSpec {
             scale: Scale::Auto(Autoscaling { schedule: vec![window], ..policy(1, 20) }),
             ..fixed_app("office", 0)

@@ -40,7 +40,7 @@ pub fn release_on_full_cluster(seed: u64) -> Result<u64, String> {
         let id = cluster.app(&apps[chosen].name);
         // A trial never takes the place of the only replica.
         if serving(&cluster, id) >= 2 {
-            apps[chosen].env.insert("VERSION".to_owned(), releases.to_string());
+            apps[chosen].template.main.env.insert("VERSION".to_owned(), releases.to_string());
             release(&mut cluster, &mut random, &apps[chosen])?;
             releases += 1;
         }
@@ -53,12 +53,9 @@ pub fn release_on_full_cluster(seed: u64) -> Result<u64, String> {
 fn apps(random: &mut RandomStream) -> Vec<AppSpec> {
     let mut app = |number: u64| {
         let replicas = if number == 0 { 40 } else { random.between(2, 5) };
-        let web = AppSpec {
-            resources: room_for(random.between(1, 2)),
-            ..fixed_app(&format!("app-{number}"), replicas as u32)
-        };
+        let web = fixed_app(&format!("app-{number}"), replicas as u32).with_resources(room_for(random.between(1, 2)));
         let is_worker = random.below(2) == 0;
-        if is_worker { AppSpec { ports: Vec::new(), drain_deadline: TIME_FOR_JOB, ..web } } else { web }
+        if is_worker { AppSpec { drain_deadline: TIME_FOR_JOB, ..web }.with_ports(Vec::new()) } else { web }
     };
     (0..4).map(&mut app).collect()
 }

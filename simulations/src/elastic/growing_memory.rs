@@ -55,9 +55,10 @@ impl GrowthRun {
         let mut apps = BTreeMap::new();
         for number in 0..APPS {
             let mut spec = fixed_app(&format!("app-{number}"), 0);
-            spec.resources = Resources { cpu: ReplicaLimits::DEFAULT_CPU, memory: ReplicaLimits::DEFAULT_MEMORY };
-            spec.limits.memory_limit = Some(Bytes(1 << 40));
-            spec.limits.measures_memory = true;
+            spec.template.main.resources =
+                Resources { cpu: ReplicaLimits::DEFAULT_CPU, memory: ReplicaLimits::DEFAULT_MEMORY };
+            spec.template.main.limits.memory_limit = Some(Bytes(1 << 40));
+            spec.measures_memory = true;
             cluster.request(Request::apply([spec.clone()]));
             let size = Bytes(random.between(20, MOST_MEBIBYTES) << 20);
             let step = Bytes(size.0.div_ceil(random.between(1, GROWTH_SECONDS)));

@@ -44,11 +44,11 @@ pub fn wake_beside_small_servers(seed: u64) -> Result<(), String> {
     run_checked(&mut cluster, 20)?;
     cluster.request(Request::apply([AppSpec {
         priority: -2,
-        ports: Vec::new(),
         traffic: Default::default(),
         drain_deadline: TIME_FOR_JOB,
         ..on_queue("worker")
-    }]));
+    }
+    .with_ports(Vec::new())]));
     run_checked(&mut cluster, 20)?;
 
     let before = ready(&cluster);
@@ -57,7 +57,7 @@ pub fn wake_beside_small_servers(seed: u64) -> Result<(), String> {
     let longest = if are_stops_quick { QUICK_STOP_SECONDS } else { LONGEST_STOP_SECONDS };
     let stop_times = (0..20).map(|_| Millis(1_000 * random.between(1, longest)));
     cluster.agents.entry(node).and_modify(|agent| agent.stop_times = stop_times.collect());
-    let large = AppSpec { resources: room_for(size), priority: random.below(2) as i32, ..on_requests("large") };
+    let large = AppSpec { priority: random.below(2) as i32, ..on_requests("large") }.with_resources(room_for(size));
     wake(&mut cluster, node, large, random.between(2, 14))?;
     let ended = before.difference(&ready(&cluster)).count() as u64;
     require(ended == size || !are_stops_quick, &format!("{ended} replicas have ended for the room of {size}"))

@@ -35,7 +35,7 @@ pub fn replace_after_peak(seed: u64) -> Result<u64, String> {
     let mut apps: Vec<AppSpec> = (0..random.between(1, 5)).map(|number| app(&mut random, number)).collect();
     for app in apps.iter_mut().filter(|_| architectures.permille(600)) {
         let manifests = Architecture::ALL.map(|architecture| (architecture, format!("sha256:{architecture}")));
-        (app.image_digest, app.image_manifests) = ImageManifests::split(manifests.into());
+        (app.template.main.image_digest, app.template.main.image_manifests) = ImageManifests::split(manifests.into());
     }
     cluster.request(Request::apply(apps.clone()));
     cluster.cloud.is_spot_out_of_stock = true;
@@ -97,12 +97,12 @@ fn pools(random: &mut RandomStream) -> Vec<PoolSpec> {
 fn app(random: &mut RandomStream, number: u64) -> AppSpec {
     let by = random.pick(&["zone", "node"]).filter(|_| random.permille(250));
     AppSpec {
-        resources: size(random.between(1, 6), random.between(1, 6)),
         spread: by.map(|by| Spread { by: by.to_owned(), max_skew: 1, when_full: WhenFull::Relax }),
         max_per_node: random.permille(150).then_some(2),
         disruption_budget: random.permille(300).then_some(DisruptionBudget::Replicas(1)),
         ..fixed_app(&format!("app-{number}"), random.between(1, 8) as u32)
     }
+    .with_resources(size(random.between(1, 6), random.between(1, 6)))
 }
 
 fn describe(cluster: &ElasticCluster, problem: &str) -> String {

@@ -23,14 +23,10 @@ pub(super) fn room_for(replicas: u64) -> Resources {
 pub(super) fn fixed_app(name: &str, replicas: u32) -> AppSpec {
     let plain = Workload { nodes: 0, apps: 1, requests: 0, replicas_each: 0, rule: PlacementRule::None }.spec(0);
     let ports = vec![Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http, proxy_protocol: false }];
-    AppSpec {
-        name: name.to_owned(),
-        image_digest: format!("sha256:{:064x}", 0),
-        resources: room_for(1),
-        scale: Scale::Fixed { replicas },
-        ports,
-        ..plain
-    }
+    AppSpec { name: name.to_owned(), scale: Scale::Fixed { replicas }, ..plain }
+        .with_resources(room_for(1))
+        .with_ports(ports)
+        .with_template(|template| template.main.image_digest = format!("sha256:{:064x}", 0))
 }
 
 pub(super) fn policy(min: u32, max: u32) -> Autoscaling {

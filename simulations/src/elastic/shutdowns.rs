@@ -42,7 +42,7 @@ pub fn run_with_shutdowns(seed: u64) -> Result<ShutdownCounts, String> {
     let app = |name, replicas| AppSpec { stop_grace: STOP_GRACE, ..fixed_app(name, replicas) };
     let applied = cluster.request(Request::apply([
         AppSpec { disruption_budget: Some(DisruptionBudget::Replicas(1)), ..app("careful", 9) },
-        AppSpec { ports: Vec::new(), drain_deadline: TIME_FOR_JOB, ..app("worker", 2) },
+        AppSpec { drain_deadline: TIME_FOR_JOB, ..app("worker", 2) }.with_ports(Vec::new()),
         app("web", 4),
     ]));
     require(matches!(applied, Some(Outcome::Apps { .. })), &format!("the apps were not applied: {applied:?}"))?;

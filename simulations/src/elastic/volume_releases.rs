@@ -59,19 +59,15 @@ pub fn resize_apps_with_volumes(seed: u64) -> Result<VolumeReleaseCounts, String
 
 /// The indexer is a worker, so its stop takes minutes.
 fn with_volume(name: &str, version: u64, size: u64) -> AppSpec {
-    let mut spec = AppSpec { resources: room_for(size), drain_deadline: TIME_FOR_JOB, ..fixed_app(name, 1) };
+    let mut spec = AppSpec { drain_deadline: TIME_FOR_JOB, ..fixed_app(name, 1) }.with_resources(room_for(size));
     if name == "indexer" {
-        spec.ports.clear();
+        spec.template.network.ports.clear();
     }
-    spec.env.insert("VERSION".to_owned(), version.to_string());
-    spec.mounts.volumes.push(VolumeMount {
-        name: name.to_owned(),
-        path: "/data".to_owned(),
-        size_bytes: VOLUME_SIZE.0,
-        read_only: false,
-        no_copy: false,
-        shared: false,
-    });
+    spec.template.main.env.insert("VERSION".to_owned(), version.to_string());
+    spec.add_volume(
+        VolumeMount { name: name.to_owned(), path: "/data".to_owned(), ..VolumeMount::default() },
+        VOLUME_SIZE,
+    );
     spec
 }
 

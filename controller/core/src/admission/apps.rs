@@ -66,7 +66,7 @@ pub(super) fn revise(
 ) -> Result<AdmittedRequest, Refusal> {
     let (history, current) = (app.history(), &*app.current.spec);
     let spec = match roll_back_to {
-        None => Some(AppSpec { restarts: current.restarts + 1, ..current.clone() }),
+        None => Some(current.clone().with_template(|template| template.restarts = current.template.restarts + 1)),
         Some(0) => history
             .iter()
             .filter(|old| *old.spec != *current)
@@ -117,8 +117,8 @@ fn complete(
         return Err(Refusal::BadSpec(format!("spec.name: {problem}")));
     }
     relations::check_identity(spec, current.map(Box::as_ref))?;
-    spec.restarts = current.map_or(0, |current| current.restarts);
-    for (index, mount) in spec.mounts.secrets.iter_mut().enumerate() {
+    spec.template.restarts = current.map_or(0, |current| current.template.restarts);
+    for (index, mount) in spec.template.main.mounts.secrets.clone().into_iter().enumerate() {
         let (key, field) = (object_key(&spec.tenant, &mount.name), format!("spec.secrets[{index}]"));
         let Some(newest) = ctx.view.model.newest_secret(&key) else {
             let name = with_tenant_flag(&spec.tenant, &mount.name);
@@ -129,7 +129,7 @@ fn complete(
         if !mount.env.is_empty() && unfit_secrets.contains(&newest.version) {
             return Err(super::secrets::not_a_variable(&field, &mount.name, &spec.name));
         }
-        mount.version = newest.version;
+        spec.set_secret_version(&mount.name, newest.version);
     }
     let mut notices = image_defaults::complete(&ctx.view, spec, image)?;
     notices.extend(architectures::check(&ctx.view, spec)?);
@@ -219,8 +219,8 @@ fn provide_volumes(view: &ClusterView<'_>, apps: &mut [AdmittedApp]) -> Result<B
 /// An agent knows only the spec with which a replica was started.
 fn stop_grace_needs_restart(view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
     let before = &view.model.app_named(spec)?.current.spec;
-    let stops_by_agent = spec.on_disconnect != bellows_types::app::DisconnectPolicy::KeepRunning
-        || spec.health.liveness.is_some()
+    let stops_by_agent = spec.template.on_disconnect != bellows_types::app::DisconnectPolicy::KeepRunning
+        || spec.template.main.health.liveness.is_some()
         || spec.standby().is_some();
     (stops_by_agent && spec.stop_grace > before.stop_grace && before.runs_same(spec)).then(|| {
         format!(
@@ -253,5 +253,5 @@ fn frozen_with_volume(spec: &AppSpec) -> Option<String> {
     let text = "a frozen replica writes nothing to its volume, so backups and crashes miss what it has not saved yet; \
         use `standby_mode: running` for a program that saves on a timer, such as Redis";
     let is_frozen = spec.standby().is_some_and(|policy| policy.mode == StandbyMode::Frozen);
-    (is_frozen && !spec.mounts.volumes.is_empty()).then(|| text.to_owned())
+    (is_frozen && !spec.volumes().is_empty()).then(|| text.to_owned())
 }

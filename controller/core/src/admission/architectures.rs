@@ -15,10 +15,10 @@ pub(super) fn check(view: &ClusterView<'_>, spec: &AppSpec) -> Result<Option<Str
         return Ok(None);
     }
     let (offered, wanted) =
-        (Architecture::list(spec.image_manifests.architectures()), Architecture::list(present.clone()));
+        (Architecture::list(spec.template.main.image_manifests.architectures()), Architecture::list(present.clone()));
     let problem = format!(
         "image {} is only for {offered}, but the cluster's nodes are {wanted}; build it for linux/{wanted}, or add an {offered} node",
-        spec.image
+        spec.template.main.image
     );
     match view.model.app_named(spec).is_some_and(|app| can_run(&app.serving().spec)) {
         true => Err(Refusal::Conflict(problem)),

@@ -13,8 +13,8 @@ const DEFAULT_MEMORY_LIMIT: Bytes = Bytes(512 << 20);
 /// Returns the spec to store for a requested one. `default_memory`: its file declares no memory.
 pub(super) fn with_defaults(view: &ClusterView<'_>, mut spec: AppSpec, default_memory: bool) -> AppSpec {
     if default_memory {
-        spec.limits.measures_memory |= spec.resources.memory == ReplicaLimits::DEFAULT_MEMORY;
-        spec.limits.memory_limit = Some(DEFAULT_MEMORY_LIMIT.max(spec.resources.memory));
+        spec.measures_memory |= spec.resources().memory == ReplicaLimits::DEFAULT_MEMORY;
+        spec.template.main.limits.memory_limit = Some(DEFAULT_MEMORY_LIMIT.max(spec.resources().memory));
     }
 
     // Retired fields alone make no new revision.
@@ -28,8 +28,8 @@ pub(super) fn with_defaults(view: &ClusterView<'_>, mut spec: AppSpec, default_m
 
 /// Makes these ports TCP, unless a route needs HTTP there or the app has them as HTTP already.
 pub(super) fn choose_protocols(view: &ClusterView<'_>, spec: &mut AppSpec, without_protocol: &BTreeSet<u32>) {
-    let known = view.model.app_named(spec).map_or(&[][..], |app| &app.current.spec.ports);
-    for port in spec.ports.iter_mut().filter(|port| without_protocol.contains(&port.port.into())) {
+    let known = view.model.app_named(spec).map_or(&[][..], |app| app.current.spec.ports());
+    for port in spec.template.network.ports.iter_mut().filter(|port| without_protocol.contains(&port.port.into())) {
         let was_http = known.iter().any(|old| old.port == port.port && old.protocol == Protocol::Http);
         if !was_http && !spec.traffic.routes.iter().any(|route| route.port == port.port && route.needs_http()) {
             port.protocol = Protocol::Tcp;

@@ -34,16 +34,16 @@ pub(super) fn complete(view: &ClusterView<'_>, spec: &mut AppSpec, image: &Image
 }
 
 fn follow_docker(spec: &mut AppSpec, image: &ImageFacts) {
-    let Some(rules) = &mut spec.like_docker else { return };
-    if spec.limits.no_cpu_limit {
-        spec.resources.cpu = ReplicaLimits::DOCKER_CPU;
-        spec.limits.cpu_weight.get_or_insert(CPU_WEIGHT);
+    let Some(rules) = &mut spec.template.like_docker else { return };
+    if spec.template.main.limits.no_cpu_limit {
+        spec.template.main.resources.cpu = ReplicaLimits::DOCKER_CPU;
+        spec.template.main.limits.cpu_weight.get_or_insert(CPU_WEIGHT);
     }
     rules.exposed_ports = image.ports.iter().copied().take(MAX_LISTED_PORTS).collect();
     let own = &mut rules.timing;
     let of_image = image.timing;
-    if spec.health.readiness.is_none() && !rules.ignores_image_check && !image.check.is_empty() {
-        spec.health.readiness = Some(HealthCheck {
+    if spec.template.main.health.readiness.is_none() && !rules.ignores_image_check && !image.check.is_empty() {
+        spec.template.main.health.readiness = Some(HealthCheck {
             action: CheckAction::Exec { command: image.check.clone() },
             initial_delay: Millis(0),
             period: own.interval.or(of_image.interval).unwrap_or(CHECK_INTERVAL_AND_TIMEOUT),
@@ -53,7 +53,7 @@ fn follow_docker(spec: &mut AppSpec, image: &ImageFacts) {
         });
     }
 
-    let Some(check) = &mut spec.health.readiness else { return };
+    let Some(check) = &mut spec.template.main.health.readiness else { return };
     own.start_period = own.start_period.or(of_image.start_period);
     check.initial_delay = check.period;
     if own.start_period.is_some() {
@@ -65,8 +65,8 @@ fn follow_docker(spec: &mut AppSpec, image: &ImageFacts) {
 /// Returns the image's folders for data on which nothing is mounted.
 fn unmounted<'i>(spec: &AppSpec, image: &'i ImageFacts) -> impl Iterator<Item = &'i DataFolder> {
     image.folders.iter().filter(|folder| {
-        let is_temporary = TEMPORARY_FOLDERS.contains(&&*folder.path) && !spec.container.read_only;
-        !is_temporary && !spec.mounts.covers(&folder.path)
+        let is_temporary = TEMPORARY_FOLDERS.contains(&&*folder.path) && !spec.template.main.options.read_only;
+        !is_temporary && !spec.template.main.mounts.covers(&folder.path)
     })
 }
 
@@ -78,14 +78,14 @@ fn add_volumes(
 ) -> Result<(), Refusal> {
     // The folders are sorted, so a volume also covers those within it.
     let next = |spec: &AppSpec| unmounted(spec, image).find_map(|folder| folder.volume.clone());
-    while let Some(volume) = next(spec) {
-        spec.mounts.volumes.push(volume);
+    while let Some((volume, size)) = next(spec) {
+        spec.add_volume(volume, size);
     }
 
     // A new volume starts without the replica's files, whether the image or the file asks for it.
     let kept = image.folders.iter().filter(|folder| folder.volume.is_some());
     for folder in kept.filter(|folder| app.is_some_and(|app| has_unsaved_files(view, app, folder))) {
-        let covering = spec.mounts.volumes.iter().filter(|volume| is_within(&folder.path, &volume.path));
+        let covering = spec.volumes().iter().filter(|volume| is_within(&folder.path, &volume.path));
         if let Some(volume) =
             covering.max_by_key(|volume| volume.path.len()).filter(|volume| !exists(view, spec, volume))
         {
@@ -121,7 +121,7 @@ fn exists(view: &ClusterView<'_>, spec: &AppSpec, volume: &VolumeMount) -> bool 
 }
 
 fn has_unsaved_files(view: &ClusterView<'_>, app: &App, folder: &DataFolder) -> bool {
-    let is_mounted = app.serving().spec.mounts.covers(&folder.path);
+    let is_mounted = app.serving().spec.template.main.mounts.covers(&folder.path);
     !folder.is_empty && !is_mounted && (view.may_miss_replicas() || view.replicas_of(app.id).next().is_some())
 }
 

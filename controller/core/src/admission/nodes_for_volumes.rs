@@ -43,8 +43,8 @@ impl<'a> VolumePlanner<'a> {
     pub(super) fn provide(&mut self, spec: &AppSpec) -> Result<Vec<String>, Refusal> {
         let view = self.view;
         let (mut new, mut new_bytes) = (Vec::new(), Bytes(0));
-        for (index, (key, mount)) in volume_keys(spec).zip(&spec.mounts.volumes).enumerate() {
-            let size = Bytes(mount.size_bytes);
+        for (index, (key, mount)) in volume_keys(spec).zip(spec.volumes()).enumerate() {
+            let size = spec.volume_size(&mount.name);
             match view.model.volumes.get(&key) {
                 Some(record) => {
                     let growth = size - record.size.max(view.wanted_size(&key));
@@ -93,7 +93,7 @@ impl<'a> VolumePlanner<'a> {
             Scale::Fixed { replicas } => *replicas,
             Scale::Auto(policy) => policy.min,
         };
-        let lacks_room = |node, replicas: u32| !spec.resources.times(replicas).fits(&usable_room(&view, node, spec));
+        let lacks_room = |node, replicas: u32| !spec.resources().times(replicas).fits(&usable_room(&view, node, spec));
         ranked.sort_by_cached_key(|rank| {
             (lacks_room(rank.2, 1), lacks_room(rank.2, declared), view.model.pool_server_of(rank.2).is_some(), *rank)
         });
@@ -122,13 +122,15 @@ impl<'a> VolumePlanner<'a> {
             Some(Filter::Cordoned | Filter::Draining) => format!("takes no new replicas (`bellows uncordon {name}`)"),
             Some(Filter::DiskFull) => "has a full disk; free space there".to_owned(),
             Some(Filter::NotUp) => "is not connected".to_owned(),
-            Some(Filter::Architecture(architecture)) => format!("is {architecture}, which image {} lacks", spec.image),
+            Some(Filter::Architecture(architecture)) => {
+                format!("is {architecture}, which image {} lacks", spec.template.main.image)
+            }
             Some(Filter::OutdatedAgent) => "has an outdated agent; upgrade this node".to_owned(),
             Some(_) => "does not meet the app's `constraints`".to_owned(),
             None if !has_room(&self.view, node, spec, reserved) => describe_lack(&self.view, node, spec),
             None => {
                 self.take_room(node, bytes)?;
-                self.reserved.insert(node, reserved + spec.resources);
+                self.reserved.insert(node, reserved + spec.resources());
                 return Ok(());
             }
         };
@@ -280,7 +282,7 @@ fn kept_for_others(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Reso
 
 /// Includes the room of the app's own replicas, if they stop before one with its first volume starts.
 fn free_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resources {
-    let stops_first = spec.mounts.has_one_writer() && view.model.volume_node(spec).is_none();
+    let stops_first = spec.template.main.mounts.has_one_writer() && view.model.volume_node(spec).is_none();
     let own = view.model.app_named(spec).filter(|_| stops_first).map(|app| reserved_by(view, app.id, node));
     let unreserved = view.state.node(node).map(|status| status.facts.capacity - status.reserved);
     unreserved.unwrap_or_default() + own.unwrap_or_default()
@@ -294,7 +296,7 @@ fn usable_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Resource
 /// An app that has volumes keeps the room for a rollback when they move.
 fn size_to_fit(view: &ClusterView<'_>, spec: &AppSpec) -> Resources {
     let declared = view.model.app_named(spec).filter(|_| view.model.volume_node(spec).is_some());
-    declared.map_or(spec.resources, size_with_rollback)
+    declared.map_or(spec.resources(), size_with_rollback)
 }
 
 /// Returns how many replicas must fit on a node that gets the app's volumes: those that have room beside them now, and at least one.
@@ -313,7 +315,7 @@ pub(super) fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec, res
 
 fn describe_lack(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> String {
     let need = match replicas_to_fit(view, node, spec) {
-        1 if size_to_fit(view, spec) != spec.resources => {
+        1 if size_to_fit(view, spec) != spec.resources() => {
             "last good revision (wait until the new one works)".to_owned()
         }
         1 => "`resources`".to_owned(),

@@ -69,7 +69,7 @@ fn adopt_revision(
     check_permitted(ctx, spec)?;
     let mut spec = spec.clone();
     // `bellows scale` does not change the spec that agents have.
-    if let (false, Scale::Fixed { replicas }) = (spec.mounts.has_one_writer(), &mut spec.scale) {
+    if let (false, Scale::Fixed { replicas }) = (spec.template.main.mounts.has_one_writer(), &mut spec.scale) {
         *replicas = (*replicas).max(u32::try_from(running).unwrap_or(u32::MAX));
     }
     let in_use = |key: String| {
@@ -122,12 +122,12 @@ fn leave_routes_to_later_orphans(view: &ClusterView<'_>, own: &Replica, spec: &m
 
 /// Running replicas have their image and secrets, but new ones need them from the cluster.
 fn missing_parts(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
-    let has_image = view.model.find_image(None, &spec.image_digest).is_some()
-        || view.model.used_images().contains(&*spec.image_digest);
+    let has_image = view.model.find_image(None, &spec.template.main.image_digest).is_some()
+        || view.model.used_images().contains(&*spec.template.main.image_digest);
     let image = (!has_image).then(|| {
         format!(
             "the cluster lacks the image {}, so replicas start only on nodes that have it; load or pull it again",
-            spec.image
+            spec.template.main.image
         )
     });
     image.into_iter().chain(view.model.lost_secrets(spec)).collect()

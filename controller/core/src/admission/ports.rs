@@ -78,7 +78,7 @@ impl<'a> PortCheck<'a> {
     pub(super) fn problem(&self, spec: &'a AppSpec) -> Option<String> {
         let before = self.view.model.app_named(spec).map(|app| &*app.current.spec);
         let is_known = |route: &Route| {
-            let has_protocol = |before: &AppSpec| route.protocol(&before.ports) == route.protocol(&spec.ports);
+            let has_protocol = |before: &AppSpec| route.protocol(before.ports()) == route.protocol(spec.ports());
             before.is_some_and(|before| before.traffic.routes.contains(route) && has_protocol(before))
         };
         let mut new = spec.traffic.routes.iter().enumerate().filter(|(_, route)| !is_known(route));
@@ -151,7 +151,7 @@ fn routes_of(spec: &AppSpec) -> impl Iterator<Item = AppRoute<'_>> {
 /// Tells whether a route names a shared port for TCP or loopback, or a plain one for TLS.
 fn has_other_protocol(ports: &NodePorts, (spec, route): AppRoute<'_>) -> bool {
     let is_on = |shared: &[u16]| route.listen.is_some_and(|port| shared.contains(&port));
-    let is_tcp = route.protocol(&spec.ports) == Some(Protocol::Tcp);
+    let is_tcp = route.protocol(spec.ports()) == Some(Protocol::Tcp);
     (is_on(&ports.http) || is_on(&ports.tls))
         && !fits_shared_port(is_tcp || route.loopback, route.tls, is_on(&ports.tls))
 }

@@ -16,7 +16,7 @@ use crate::model::{object_key, split_key};
 const MAX_LISTED_VOLUMES: usize = 20;
 
 pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeSet<AppId>) -> Result<(), Refusal> {
-    let in_projects = || specs.iter().filter(|spec| spec.names.project.is_some());
+    let in_projects = || specs.iter().filter(|spec| spec.template.project.is_some());
     let named = in_projects().filter_map(|spec| view.model.app_named(spec)).map(|app| app.id);
     let mentioned: BTreeSet<AppId> = named.chain(removed.iter().copied()).collect();
     let keys = view.model.volumes.keys().filter(|_| in_projects().next().is_some());
@@ -28,7 +28,7 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
             None => earlier_name(view, spec, &mentioned).or_else(|| {
                 let pruned = removed.iter().filter_map(|id| view.model.apps.get(id)).map(|app| &app.current.spec);
                 let mut own =
-                    pruned.filter(|old| (&old.tenant, &old.names.project) == (&spec.tenant, &spec.names.project));
+                    pruned.filter(|old| (&old.tenant, &old.template.project) == (&spec.tenant, &spec.template.project));
                 own.find_map(|old| replaced_volume(old, spec))
             }),
         };
@@ -61,13 +61,13 @@ fn describe_misspelling(new: &str, unused: &str) -> String {
 
 /// Finds an app that the request leaves running, and that writes to the same volume at the same path.
 fn earlier_name(view: &ClusterView<'_>, spec: &AppSpec, mentioned: &BTreeSet<AppId>) -> Option<String> {
-    spec.mounts.volumes.iter().filter(|mount| spec.release.recreates && !mount.read_only).find_map(|mount| {
+    spec.volumes().iter().filter(|mount| spec.release.recreates && !mount.read_only).find_map(|mount| {
         let key = object_key(&spec.tenant, &mount.name);
         let mut others =
             view.volume_users(&key).filter(|app| !mentioned.contains(&app.id)).map(|app| &app.current.spec);
         let other = others.find(|other| {
-            let mut writable = other.mounts.volumes.iter().filter(|theirs| !theirs.read_only);
-            other.names.project == spec.names.project
+            let mut writable = other.volumes().iter().filter(|theirs| !theirs.read_only);
+            other.template.project == spec.template.project
                 && other.release.recreates
                 && writable.any(|theirs| (&theirs.name, &theirs.path) == (&mount.name, &mount.path))
         })?;
@@ -79,8 +79,8 @@ fn earlier_name(view: &ClusterView<'_>, spec: &AppSpec, mentioned: &BTreeSet<App
 }
 
 fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String> {
-    let mut writable = before.mounts.volumes.iter().filter(|mount| !mount.read_only);
-    let mount = writable.find(|mount| spec.mounts.files.iter().any(|file| file.path == mount.path))?;
+    let mut writable = before.volumes().iter().filter(|mount| !mount.read_only);
+    let mount = writable.find(|mount| spec.template.main.mounts.files.iter().any(|file| file.path == mount.path))?;
     Some(format!(
         "{} has the data of volume {}, and would become a read-only copy of local files. Move those files away to keep the volume, or first apply the app without this mount",
         mount.path, mount.name
@@ -89,9 +89,9 @@ fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String> {
 
 /// Returns a notice for each volume that an app of a project loses.
 pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
-    let known = view.model.app_named(spec).filter(|_| spec.names.project.is_some());
-    let before = known.into_iter().flat_map(|app| &app.current.spec.mounts.volumes);
-    let dropped = before.filter(|old| spec.mounts.volumes.iter().all(|new| new.name != old.name));
+    let known = view.model.app_named(spec).filter(|_| spec.template.project.is_some());
+    let before = known.into_iter().flat_map(|app| app.current.spec.volumes());
+    let dropped = before.filter(|old| spec.volumes().iter().all(|new| new.name != old.name));
     dropped
         .map(|old| format!("{} no longer has the data of volume {}; the volume is kept", old.path, old.name))
         .collect()
@@ -99,10 +99,9 @@ pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
 
 /// Returns a notice for each volume that gets a smaller size than it has.
 pub(super) fn unchanged_sizes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
-    let before = view.model.app_named(spec).map_or(&[][..], |app| &app.current.spec.mounts.volumes);
-    let is_lower =
-        |new: &&VolumeMount| before.iter().any(|old| old.name == new.name && old.size_bytes > new.size_bytes);
-    let lowered = spec.mounts.volumes.iter().filter(is_lower);
+    let Some(before) = view.model.app_named(spec).map(|app| &app.current.spec) else { return Vec::new() };
+    let is_lower = |mount: &&VolumeMount| before.volume_size(&mount.name) > spec.volume_size(&mount.name);
+    let lowered = spec.volumes().iter().filter(is_lower);
     lowered.map(|mount| format!("volume {} keeps its size, because a volume cannot shrink", mount.name)).collect()
 }
 
@@ -110,13 +109,14 @@ pub(super) fn unchanged_sizes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
 pub(super) fn describe_new_volumes(view: &ClusterView<'_>, apps: &mut [AdmittedApp], new: &BTreeMap<String, NodeId>) {
     let mut volumes = BTreeMap::new();
     let mut first_user = None;
-    for (index, AdmittedApp { spec, .. }) in apps.iter().enumerate().filter(|(_, app)| app.spec.names.project.is_some())
+    for (index, AdmittedApp { spec, .. }) in
+        apps.iter().enumerate().filter(|(_, app)| app.spec.template.project.is_some())
     {
-        for mount in &spec.mounts.volumes {
+        for mount in spec.volumes() {
             let Some(node) = new.get(&object_key(&spec.tenant, &mount.name)) else { continue };
-            let text =
-                format!("{} ({} at {} on {})", mount.name, Bytes(mount.size_bytes), mount.path, view.node_name(*node));
-            volumes.entry(&mount.name).or_insert((mount.size_bytes, text));
+            let size = spec.volume_size(&mount.name);
+            let text = format!("{} ({size} at {} on {})", mount.name, mount.path, view.node_name(*node));
+            volumes.entry(&mount.name).or_insert((size.0, text));
             first_user.get_or_insert(index);
         }
     }

@@ -14,10 +14,10 @@ type TenantApps<'a> = BTreeMap<&'a str, &'a AppSpec>;
 /// Checks what a file may not change in an existing app.
 pub(super) fn check_identity(spec: &AppSpec, current: Option<&AppSpec>) -> Result<(), Refusal> {
     let name = &spec.name;
-    let owner = current.and_then(|current| current.names.project.as_ref());
+    let owner = current.and_then(|current| current.template.project.as_ref());
     let problem = if spec.run_options().is_some() {
         "spec.run: only the controller sets it; declare a job instead".to_owned()
-    } else if let Some(project) = owner.filter(|_| owner != spec.names.project.as_ref()) {
+    } else if let Some(project) = owner.filter(|_| owner != spec.template.project.as_ref()) {
         format!(
             "spec.project: app {name} belongs to project {project}; name that project, choose another name, or remove the app first"
         )
@@ -39,16 +39,16 @@ pub(super) fn pruned(model: &Model, apps: &[AppRequest], kept: &BTreeSet<String>
         ));
     }
     let specs = || apps.iter().map(|app| &app.spec);
-    if let Some(spec) = specs().find(|spec| spec.names.project.is_none()) {
+    if let Some(spec) = specs().find(|spec| spec.template.project.is_none()) {
         return Err(Refusal::BadSpec(format!(
             "prune: it works within a project, and app {} has none; add `project: NAME` to each app",
             spec.name
         )));
     }
-    let projects: BTreeSet<_> = specs().map(|spec| (&spec.tenant, &spec.names.project)).collect();
+    let projects: BTreeSet<_> = specs().map(|spec| (&spec.tenant, &spec.template.project)).collect();
     let declared: BTreeSet<_> = specs().map(|spec| (&spec.tenant, &spec.name)).collect();
     let is_pruned = |spec: &AppSpec| {
-        projects.contains(&(&spec.tenant, &spec.names.project))
+        projects.contains(&(&spec.tenant, &spec.template.project))
             && !declared.contains(&(&spec.tenant, &spec.name))
             && !kept.contains(&spec.name)
     };
@@ -59,7 +59,7 @@ pub(super) fn check(model: &Model, specs: &[&AppSpec], removed: &BTreeSet<AppId>
     let mut by_tenant: BTreeMap<&str, Vec<&AppSpec>> = BTreeMap::new();
     specs.iter().for_each(|spec| by_tenant.entry(&spec.tenant).or_default().push(spec));
     for (tenant, requested) in by_tenant {
-        if requested.iter().all(|spec| spec.names.aliases.is_empty() && spec.release.depends_on.is_empty()) {
+        if requested.iter().all(|spec| spec.aliases.is_empty() && spec.release.depends_on.is_empty()) {
             continue;
         }
         let known = model.apps_of(tenant).filter(|app| !removed.contains(&app.id)).map(|app| &*app.current.spec);
@@ -75,13 +75,13 @@ pub(super) fn check(model: &Model, specs: &[&AppSpec], removed: &BTreeSet<AppId>
 fn taken_alias<'a>(all: &TenantApps<'a>, requested: &[&'a AppSpec]) -> Option<(&'a AppSpec, String)> {
     let mut owners: BTreeMap<_, BTreeSet<&String>> = BTreeMap::new();
     for spec in all.values() {
-        for name in spec.names.aliases.iter().chain([&spec.name]) {
-            owners.entry((&spec.names.project, name)).or_default().insert(&spec.name);
+        for name in spec.aliases.iter().chain([&spec.name]) {
+            owners.entry((&spec.template.project, name)).or_default().insert(&spec.name);
         }
     }
     requested.iter().find_map(|spec| {
-        spec.names.aliases.iter().find_map(|alias| {
-            let other = owners.get(&(&spec.names.project, alias))?.iter().find(|owner| ***owner != spec.name)?;
+        spec.aliases.iter().find_map(|alias| {
+            let other = owners.get(&(&spec.template.project, alias))?.iter().find(|owner| ***owner != spec.name)?;
             Some((
                 *spec,
                 format!("spec.aliases: {alias} is a name of app {other}; choose another one, or another `project`"),

@@ -40,7 +40,7 @@ pub(super) fn is_repeated(model: &Model, request: &RunRequest, first: &RunChange
     let is_same = |revision: &Revision| {
         let (again, first) = (spec_of_run(&revision.spec, request), &start.declaration.spec);
         // Which volumes are left out depends on the number of replicas at the time.
-        AppSpec { mounts: first.mounts.clone(), ..again } == **first
+        again.with_mounts_of(first) == **first
     };
     app.id == first.subject && app.revision(start.revision).is_none_or(is_same)
 }
@@ -61,13 +61,13 @@ fn spec_of_run(app: &AppSpec, request: &RunRequest) -> AppSpec {
 }
 
 fn apply_options(spec: &mut AppSpec, request: &RunRequest) {
-    spec.mounts.secrets.retain(|secret| !request.env.contains_key(&secret.env));
-    spec.env.extend(request.env.clone());
+    spec.template.main.mounts.secrets.retain(|secret| !request.env.contains_key(&secret.env));
+    spec.template.main.env.extend(request.env.clone());
     if let Some(user) = &request.user {
-        spec.container.user.clone_from(user);
+        spec.template.main.options.user.clone_from(user);
     }
     if let Some(folder) = &request.working_dir {
-        spec.container.working_dir.clone_from(folder);
+        spec.template.main.options.working_dir.clone_from(folder);
     }
 }
 
@@ -75,9 +75,10 @@ fn apply_options(spec: &mut AppSpec, request: &RunRequest) {
 fn leave_out_used_volumes(app: &App, spec: &mut AppSpec) -> Vec<String> {
     let is_wanted = app.wanted > 0 || matches!(app.current.spec.scale, Scale::Auto(_));
     let may_have_replica = is_wanted && !app.runs.stays_stopped();
-    let left_out = spec.mounts.volumes.extract_if(.., |volume| may_have_replica && !volume.shared);
+    let left_out = spec.template.main.mounts.volumes.extract_if(.., |volume| may_have_replica && !volume.shared);
     left_out
         .map(|volume| {
+            spec.volume_sizes.remove(&volume.name);
             format!(
                 "volume {} has one writer and is not mounted, so {} does not have its data; use `bellows exec` for that",
                 volume.name, volume.path

@@ -14,8 +14,9 @@ pub(super) fn set(
     fits_variable: bool,
 ) -> Result<AdmittedRequest, Refusal> {
     let name = split_key(&key).1;
-    let wants_variable =
-        |app: &&App| app.current.spec.mounts.secrets.iter().any(|mount| mount.name == name && !mount.env.is_empty());
+    let wants_variable = |app: &&App| {
+        app.current.spec.template.main.mounts.secrets.iter().any(|mount| mount.name == name && !mount.env.is_empty())
+    };
     if let Some(app) = view.model.secret_users(&key).find(wants_variable).filter(|_| !fits_variable) {
         return Err(not_a_variable("value", name, &app.current.spec.name));
     }

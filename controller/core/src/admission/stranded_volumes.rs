@@ -133,7 +133,7 @@ fn rank(
     namesakes: &BTreeSet<NodeId>,
 ) -> SuccessorRank {
     let capacity = view.state.node(node).map(|status| status.facts.capacity).unwrap_or_default();
-    let resources = group.apps.values().map(|app| app.serving().spec.resources.times(app.wanted.max(1)));
+    let resources = group.apps.values().map(|app| app.serving().spec.resources().times(app.wanted.max(1)));
     let needed = resources.fold(Resources::default(), |sum, one| sum + one);
     let is_unmet = |app: &App| {
         let spec = &app.serving().spec;

@@ -13,7 +13,7 @@ use crate::model::volumes::volume_keys;
 
 /// Returns the positions of the changed apps with volumes, in groups that need one node.
 pub(super) fn of_changed(apps: &[AdmittedApp]) -> Vec<Vec<usize>> {
-    let has_work = |index: &usize| apps[*index].changed && !apps[*index].spec.mounts.volumes.is_empty();
+    let has_work = |index: &usize| apps[*index].changed && !apps[*index].spec.volumes().is_empty();
     let mut left: BTreeSet<usize> = (0..apps.len()).filter(has_work).collect();
     let mut users: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for index in &left {
@@ -57,18 +57,20 @@ pub(super) fn as_one_app<'a>(view: &ClusterView<'_>, specs: &[&'a AppSpec]) -> C
     for spec in specs {
         let running = view.model.app_named(spec).filter(|app| app.has_volumes()).map_or(0, |app| view.needed(app.id));
         all.tenant.clone_from(&spec.tenant);
-        all.resources += spec.resources.times(running.max(1));
+        all.template.main.resources += spec.resources().times(running.max(1));
         all.constraints.extend_from_slice(&spec.constraints);
-        for mount in &spec.mounts.volumes {
-            let largest = volumes.entry(&mount.name).or_insert(mount);
-            *largest = std::cmp::max_by_key(*largest, mount, |one| one.size_bytes);
+        for mount in spec.volumes() {
+            let largest = all.volume_size(&mount.name).max(spec.volume_size(&mount.name));
+            all.volume_sizes.insert(mount.name.clone(), largest);
+            volumes.insert(&mount.name, mount);
         }
     }
-    if let Some(narrowest) = specs.iter().min_by_key(|spec| spec.image_manifests.architectures().count()) {
-        all.image.clone_from(&narrowest.image);
-        all.image_manifests.clone_from(&narrowest.image_manifests);
+    if let Some(narrowest) = specs.iter().min_by_key(|spec| spec.template.main.image_manifests.architectures().count())
+    {
+        all.template.main.image.clone_from(&narrowest.template.main.image);
+        all.template.main.image_manifests.clone_from(&narrowest.template.main.image_manifests);
     }
     all.priority = specs.iter().map(|spec| spec.priority).min().unwrap_or_default();
-    all.mounts.volumes = volumes.into_values().cloned().collect();
+    all.template.main.mounts.volumes = volumes.into_values().cloned().collect();
     Cow::Owned(all)
 }

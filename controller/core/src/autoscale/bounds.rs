@@ -51,7 +51,7 @@ pub fn lead_time(state: &ClusterState, declared: &App) -> Millis {
     let spec = &declared.serving().spec;
     let start = match state.apps.get(&declared.id).and_then(|status| status.start_time) {
         Some(took) => took + took + LEAD_MARGIN,
-        None => UNMEASURED_LEAD.max(spec.health.declared_start_time() + LEAD_MARGIN),
+        None => UNMEASURED_LEAD.max(spec.template.main.health.declared_start_time() + LEAD_MARGIN),
     };
     start + state.pools.boot_time_for(spec)
 }

@@ -172,7 +172,7 @@ fn read_demand(
 ) -> Option<DemandReading> {
     let status = view.state.apps.get(&declared.id)?;
     let wanted = status.scaling.as_ref()?.wanted;
-    let (counts, resources) = (&status.counts, &declared.current.spec.resources);
+    let (counts, resources) = (&status.counts, &declared.current.spec.resources());
     let usage = |policy: &ScalingPolicy| match policy {
         ScalingPolicy::Cpu { target } => {
             policy::cpu_load(counts, resources.cpu, *target, wanted.saturating_sub(bounds.spare)).0
@@ -222,7 +222,7 @@ fn unreadable(view: &ClusterView<'_>, declared: &App, status: &AppStatus, wanted
     let not_replaced = if counts.current_ready < wanted { counts.lost } else { 0 };
     // The first request after idleness may be gone before its replica is ready, and its client tries again later.
     let since = status.scaling.as_ref().and_then(|scaling| scaling.starting_since);
-    let longest = view.limits.max_start_time.max(declared.serving().spec.health.declared_start_time());
+    let longest = view.limits.max_start_time.max(declared.serving().spec.template.main.health.declared_start_time());
     let in_time = since.is_some_and(|since| view.now < since + longest);
     let starting = if in_time { counts.starting } else { 0 };
     starting + counts.silent_ready + counts.held + not_replaced + unknown_nodes + status.requests.silent_ingresses()

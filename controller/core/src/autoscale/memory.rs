@@ -18,7 +18,7 @@ const MEASURED_AFTER: Millis = Millis(1_000);
 /// Remembers the least memory that an idle replica of the serving revision has used. It starts again when added replicas have risen above the
 /// target as well, for example by filling a cache.
 pub(super) fn note_idle_memory(state: &mut ClusterState, declared: &App, bounds: &Autoscaling) {
-    let Some(most) = memory_target(bounds).map(|target| target_bytes(declared.current.spec.resources.memory, target))
+    let Some(most) = memory_target(bounds).map(|target| target_bytes(declared.current.spec.resources().memory, target))
     else {
         return;
     };

@@ -23,11 +23,11 @@ pub(super) fn find(view: &ClusterView<'_>, declared: &App, status: &AppStatus) -
     if status.counts.current == status.counts.current_ready {
         return Vec::new();
     }
-    let health = &declared.serving().spec.health;
+    let health = &declared.serving().spec.template.main.health;
     let first_check = health.startup.iter().chain(&health.readiness).map(|check| check.initial_delay).max();
     let usual = status.start_time.unwrap_or_default();
     let limit = (usual + usual).max(first_check.unwrap_or_default() + SHORTEST_WAIT);
-    let loading_cpu = CpuMilli(declared.serving().spec.resources.cpu.0 / 2).clamp(IDLE_CPU, LOADING_CPU);
+    let loading_cpu = CpuMilli(declared.serving().spec.resources().cpu.0 / 2).clamp(IDLE_CPU, LOADING_CPU);
     let is_overdue = |replica: &&Replica| {
         let observed = &replica.observed;
         let is_working = observed.busy_mark || observed.used.cpu > loading_cpu;

@@ -92,9 +92,9 @@ fn assignment_of(view: &ClusterView<'_>, declared: &App, version: u64) -> Option
         version,
         tenant: spec.tenant.clone(),
         name: spec.name.clone(),
-        project: spec.names.project.clone(),
-        egress: spec.security.egress,
-        egress_to: spec.egress_to.clone(),
+        project: spec.template.project.clone(),
+        egress: spec.template.network.egress,
+        egress_to: spec.template.network.egress_to.clone(),
         secrets: metrics.iter().flat_map(MetricPolicy::secrets).filter_map(newest).collect(),
         metrics,
     })

@@ -14,7 +14,7 @@ pub fn may_borrow_cpu(view: &ClusterView<'_>, app: AppId, is_trial: bool) -> boo
     let Some(status) = view.state.apps.get(&released.map_or(app, |declared| declared.id)) else { return false };
     if let Some(declared) = released {
         // The old replica repays the CPU when it stops.
-        let is_repaid = |good: &Revision| declared.current.spec.resources.cpu <= good.spec.resources.cpu;
+        let is_repaid = |good: &Revision| declared.current.spec.resources().cpu <= good.spec.resources().cpu;
         return status.counts.staying() <= 1 && declared.fallback().is_some_and(is_repaid);
     }
     let has_load = status.scaling.as_ref().is_some_and(|scaling| scaling.reading.required_by_load() > 0);

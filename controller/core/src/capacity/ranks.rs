@@ -54,7 +54,7 @@ impl AppRanks {
             required: wanted,
             first_tier: None,
             last_position: if status.counts.outdated > 0 { wanted.max(1) } else { u32::MAX },
-            memory: declared.serving().spec.resources.memory,
+            memory: declared.serving().spec.resources().memory,
         };
         let Some((bounds, scaling)) = view.bounds(declared).zip(status.scaling.as_ref()) else { return fixed };
         let min = bounds.min.min(wanted);
@@ -124,7 +124,7 @@ fn is_demand_unknown(view: &ClusterView<'_>, status: &AppStatus, scaling: &Scali
 /// Returns how long a start counts as under way. It may run a migration, so the time of its health checks is respected.
 pub fn longest_start(status: &AppStatus, spec: &AppSpec) -> Millis {
     let usual = status.start_time.unwrap_or_default();
-    (usual + usual).max(spec.health.declared_start_time()).max(SLOW_START)
+    (usual + usual).max(spec.template.main.health.declared_start_time()).max(SLOW_START)
 }
 
 /// Returns whether a replica that is not ready has crashed or hangs.

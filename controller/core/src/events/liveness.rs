@@ -143,7 +143,7 @@ fn replica_lost(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, heard: Timestamp
 
 /// With `when_cut_off: stop_after` the agent ends the replica by itself. The margin allows for clocks that differ.
 fn presumed_running_until(ctx: &LeaderContext<'_>, replica: &Replica, heard: Timestamp) -> Option<Timestamp> {
-    match ctx.model.apps.get(&replica.app)?.current.spec.on_disconnect {
+    match ctx.model.apps.get(&replica.app)?.current.spec.template.on_disconnect {
         DisconnectPolicy::KeepRunning => None,
         DisconnectPolicy::StopAfter(length) => Some(heard + length + ctx.limits.cut_off_margin),
     }

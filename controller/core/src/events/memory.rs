@@ -28,7 +28,7 @@ pub fn reported(ctx: &mut LeaderContext<'_>, node: NodeId) {
 }
 
 fn measures_memory(declared: &App) -> bool {
-    declared.revisions().any(|revision| revision.spec.limits.measures_memory)
+    declared.revisions().any(|revision| revision.spec.measures_memory)
 }
 
 /// Returns what each replica needs, and the revision of all measured replicas. Returns `None` if that is not known, or
@@ -61,7 +61,7 @@ fn follow_peak(ctx: &mut LeaderContext<'_>, declared: &App) {
 
     // A peak whose reservation is the default one is not worth an entry in the log. Nor is that of an app with standby
     // and declared memory: its agents report the same measurement to the next leader.
-    let is_large = peak.bytes.0 * 2 > owner.current.spec.resources.memory.0;
+    let is_large = peak.bytes.0 * 2 > owner.current.spec.resources().memory.0;
     let is_recorded = owner.run.is_none() && measures_memory(declared);
     if is_recorded && owner.memory_peak.map_or(is_large, |recorded| peak.differs_from(recorded)) {
         ctx.state.peaks_to_record.insert(owner.id, peak);

@@ -122,7 +122,7 @@ fn note_if_oversized(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     let observed = &replica.observed;
     // What was set aside for its start is an estimate. Its agent's measurement replaces it.
     let has_started = observed.ready && observed.running_for >= ctx.limits.min_ready;
-    let has_estimate = has_started && replica.resources.memory > declared.serving().spec.resources.memory;
+    let has_estimate = has_started && replica.resources.memory > declared.serving().spec.resources().memory;
     if (observed.used.memory > replica.resources.memory || has_estimate)
         && may_keep(replica)
         && let Some(status) = ctx.state.apps.get_mut(&app)

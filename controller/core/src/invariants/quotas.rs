@@ -15,7 +15,7 @@ impl Checker<'_> {
             state.apps.get(&app.id).and_then(|status| status.scaling.as_ref()).map_or(app.wanted, |one| one.wanted)
         };
         let view = self.view;
-        let size = |app: &App| app.current.spec.resources.with_memory_of_at_least(memory_in_use(&view, app));
+        let size = |app: &App| app.current.spec.resources().with_memory_of_at_least(memory_in_use(&view, app));
         let could_shrink = |app: &&App| match &app.current.spec.scale {
             Scale::Fixed { .. } => false,
             Scale::Auto(policy) => {

@@ -24,12 +24,12 @@ impl Model {
         removed: &BTreeSet<AppId>,
     ) -> Result<(), Refusal> {
         let mut users = VolumeUsers::new();
-        if apps.iter().any(|app| !app.spec.mounts.volumes.is_empty()) {
+        if apps.iter().any(|app| !app.spec.volumes().is_empty()) {
             // The newest spec that mounts a volume says whether its app shares it.
             let staying = || self.declared_apps().filter(|app| !removed.contains(&app.id));
             let earlier = staying().filter_map(App::fallback).chain(staying().map(|app| &app.current));
             for spec in earlier.map(|revision| &revision.spec).chain(apps.iter().map(|app| &app.spec)) {
-                for (key, mount) in volume_keys(spec).zip(&spec.mounts.volumes) {
+                for (key, mount) in volume_keys(spec).zip(spec.volumes()) {
                     users.entry(key).or_default().insert(&spec.name, mount.shared);
                 }
             }
@@ -53,10 +53,9 @@ impl Model {
 
     /// An adopted app may name versions that the state lacks. They must not block other changes of it.
     fn check_secrets(&self, spec: &AppSpec, known: Option<&App>) -> Result<(), Refusal> {
-        let has =
-            |version| known.is_some_and(|app| app.current.spec.mounts.secrets.iter().any(|old| old.version == version));
-        for (index, mount) in spec.mounts.secrets.iter().enumerate().filter(|(_, mount)| !has(mount.version)) {
-            let (key, version) = (object_key(&spec.tenant, &mount.name), mount.version);
+        let has = |version| known.is_some_and(|app| app.current.spec.secrets().any(|(_, old)| old == version));
+        for (index, (mount, version)) in spec.secrets().enumerate().filter(|(_, (_, version))| !has(*version)) {
+            let key = object_key(&spec.tenant, &mount.name);
             if self.secret_version(&key, version).is_none() {
                 return Err(Refusal::BadSpec(format!(
                     "spec.secrets[{index}]: version {version} of secret {key} was removed; apply the app's file instead"
@@ -239,8 +238,8 @@ impl Model {
 
 /// Only new and changed mounts are checked, so that the error names the app that causes the conflict.
 fn check_sharing(spec: &AppSpec, known: Option<&App>, users: &VolumeUsers<'_>) -> Result<(), Refusal> {
-    let before = known.map_or(&[][..], |app| &app.current.spec.mounts.volumes);
-    for (index, (key, mount)) in volume_keys(spec).zip(&spec.mounts.volumes).enumerate() {
+    let before = known.map_or(&[][..], |app| app.current.spec.volumes());
+    for (index, (key, mount)) in volume_keys(spec).zip(spec.volumes()).enumerate() {
         let is_new = !before.iter().any(|old| old.name == mount.name && old.shared == mount.shared);
         let mut others =
             users.get(&key).filter(|_| is_new).into_iter().flatten().filter(|(other, _)| ***other != spec.name);

@@ -103,7 +103,7 @@ impl Model {
     /// Returns the images that a tenant may use, as `images_of` does.
     pub fn listed_images(&self, tenant: Option<&str>) -> Vec<(&str, &String, &ImageRecord)> {
         let revisions = tenant.into_iter().flat_map(|tenant| self.apps_of(tenant)).flat_map(App::revisions);
-        let used: BTreeSet<_> = revisions.map(|revision| &revision.spec.image_digest).collect();
+        let used: BTreeSet<_> = revisions.map(|revision| &revision.spec.template.main.image_digest).collect();
 
         self.images_of(tenant)
             .filter(|(_, key, image)| !self.is_only_for_its_users(tenant, key, image) || used.contains(&image.digest))
@@ -143,7 +143,7 @@ impl Model {
             let spec = specs.find(|spec| {
                 spec.manifest_digests().any(|own| own == digest) && tenant.is_none_or(|own| own == spec.tenant)
             })?;
-            self.find_image(self.access.isolated(&spec.tenant), &spec.image)
+            self.find_image(self.access.isolated(&spec.tenant), &spec.template.main.image)
         };
         let (_, image) = self.find_image(tenant, digest).or_else(by_revision)?;
         image.is_pulled().then_some(&image.source)
@@ -174,8 +174,13 @@ impl Model {
         let pulled_names: BTreeSet<&str> = pulled.map(|(key, _)| short_name(self.split_owner(key).1)).collect();
         let named = self.images.values().map(|image| (&image.digest, &image.manifests, image.is_pulled()));
         let specs = self.apps.values().flat_map(App::revisions).map(|revision| &revision.spec);
-        let running = specs
-            .map(|spec| (&spec.image_digest, &spec.image_manifests, pulled_names.contains(short_name(&spec.image))));
+        let running = specs.map(|spec| {
+            (
+                &spec.template.main.image_digest,
+                &spec.template.main.image_manifests,
+                pulled_names.contains(short_name(&spec.template.main.image)),
+            )
+        });
 
         let mut stored = BTreeSet::new();
         for (digest, manifests, is_pulled) in named.chain(running) {

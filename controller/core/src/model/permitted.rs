@@ -45,7 +45,9 @@ impl PermittedOptions {
 
     pub fn find_forbidden(&self, spec: &AppSpec) -> Option<ForbiddenOption> {
         let folders = |writable| {
-            spec.mounts
+            spec.template
+                .main
+                .mounts
                 .host_folders
                 .iter()
                 .filter(|folder| folder.writable == writable)
@@ -54,8 +56,13 @@ impl PermittedOptions {
         };
         let readable = [&self.host_folders[..], &self.writable_host_folders].concat();
         let lists = [
-            ("security.add_capabilities", "--allow-capability", &self.capabilities, &spec.security.add_capabilities),
-            ("security.add_calls", "--allow-call", &self.calls, &spec.security.add_calls),
+            (
+                "security.add_capabilities",
+                "--allow-capability",
+                &self.capabilities,
+                &spec.template.main.security.add_capabilities,
+            ),
+            ("security.add_calls", "--allow-call", &self.calls, &spec.template.main.security.add_calls),
             ("host_folders", "--allow-host-folder", &readable, &folders(false)),
             ("host_folders", "--allow-writable-host-folder", &self.writable_host_folders, &folders(true)),
         ];

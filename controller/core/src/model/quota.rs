@@ -177,7 +177,7 @@ pub(super) fn over_quota(subject: &str, needed: &str, limit: &str) -> Refusal {
 /// The last good revision starts all further replicas while a new one is on trial, so the larger of the two counts.
 fn replica_size(spec: &AppSpec, known: Option<&App>) -> Resources {
     let good = known.and_then(|app| app.last_good.as_ref()).filter(|_| spec.job().is_none());
-    good.map_or(spec.resources, |good| spec.resources.max(good.spec.resources))
+    good.map_or(spec.resources(), |good| spec.resources().max(good.spec.resources()))
 }
 
 pub(super) fn least_replicas(spec: &AppSpec, known: Option<&App>, now: Timestamp) -> u32 {
@@ -300,7 +300,7 @@ impl Model {
             let each = replica_size(spec, known).with_memory_of_at_least(used);
             after = after + QuotaUse::of(least_replicas(spec, known, now), each);
             volumes.extend(mounted_sizes(spec));
-            if replica_size(spec, known) != spec.resources {
+            if replica_size(spec, known) != spec.resources() {
                 subject = format!("until the smaller `resources` of app {} are rolled out, tenant {tenant}", spec.name);
             }
         }
@@ -342,7 +342,7 @@ impl Model {
 }
 
 fn mounted_sizes(spec: &AppSpec) -> impl Iterator<Item = (&str, Bytes)> {
-    spec.mounts.volumes.iter().map(|mount| (&*mount.name, Bytes(mount.size_bytes)))
+    spec.volume_sizes.iter().map(|(name, size)| (name.as_str(), *size))
 }
 
 /// An app at zero and a job declare no replicas, but could never start one that is larger than the quota.
@@ -356,6 +356,6 @@ fn check_app(limits: &QuotaLimits, spec: &AppSpec, known: Option<&App>) -> Resul
             &highest.to_string(),
         ));
     }
-    let before = before.map(|before| QuotaUse::of(1, before.resources)).unwrap_or_default();
-    limits.check_growth(&format!("app {} alone", spec.name), before, QuotaUse::of(1, spec.resources))
+    let before = before.map(|before| QuotaUse::of(1, before.resources())).unwrap_or_default();
+    limits.check_growth(&format!("app {} alone", spec.name), before, QuotaUse::of(1, spec.resources()))
 }

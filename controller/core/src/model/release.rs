@@ -45,7 +45,7 @@ impl App {
 
     /// Returns whether a route of the newest revision leads to a port that `earlier` does not have.
     pub fn lacks_routed_port(&self, earlier: &Revision) -> bool {
-        self.current.spec.traffic.routes.iter().any(|route| route.protocol(&earlier.spec.ports).is_none())
+        self.current.spec.traffic.routes.iter().any(|route| route.protocol(earlier.spec.ports()).is_none())
     }
 
     /// Returns the specs from which replicas may start without another change by an operator.
@@ -55,7 +55,7 @@ impl App {
 
     /// With a volume for one writer, the old replica ends before the new one starts, and there is no trial.
     pub fn stops_first(&self) -> bool {
-        self.active_specs().any(|spec| spec.mounts.has_one_writer())
+        self.active_specs().any(|spec| spec.template.main.mounts.has_one_writer())
     }
 
     pub fn recreates(&self) -> bool {
@@ -68,7 +68,7 @@ impl App {
     }
 
     pub fn has_volumes(&self) -> bool {
-        self.active_specs().any(|spec| !spec.mounts.volumes.is_empty())
+        self.active_specs().any(|spec| !spec.volumes().is_empty())
     }
 
     /// Returns all kept revisions, newest first.

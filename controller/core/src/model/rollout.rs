@@ -46,8 +46,8 @@ impl App {
             return &[];
         }
         let good = &self.serving().spec;
-        let is_restart =
-            spec.restarts != good.restarts && good.runs_same(&AppSpec { restarts: good.restarts, ..*spec.clone() });
+        let is_restart = spec.template.restarts != good.template.restarts
+            && good.runs_same(&(*spec.clone()).with_template(|template| template.restarts = good.template.restarts));
         if is_restart || !self.could_take_requests(spec) { &[] } else { &spec.release.canary }
     }
 
@@ -57,8 +57,8 @@ impl App {
         let serving = &self.serving().spec;
         let routes = &serving.traffic.routes;
         let is_used = |old: &&Port| routes.is_empty() || routes.iter().any(|route| route.port == old.port);
-        let is_kept = |old: &Port| next.ports.iter().any(|new| new.port == old.port && new.protocol == old.protocol);
-        serving.ports.iter().filter(is_used).all(is_kept)
+        let is_kept = |old: &Port| next.ports().iter().any(|new| new.port == old.port && new.protocol == old.protocol);
+        serving.ports().iter().filter(is_used).all(is_kept)
     }
 
     /// Returns the step whose share is in force.

@@ -24,7 +24,7 @@ pub type RouteIndex = Derived<RouteOwners<AppId>>;
 pub struct RouteOwners<T>(BTreeMap<Key, T>);
 
 fn key(spec: &AppSpec, route: &Route) -> Key {
-    let kind = match route.protocol(&spec.ports) {
+    let kind = match route.protocol(spec.ports()) {
         Some(Protocol::Tcp) => Kind::Exclusive,
         _ if route.loopback => Kind::Exclusive,
         _ if route.listen.is_some() && route.tls => Kind::Tls,

@@ -146,7 +146,7 @@ impl Model {
     fn taken(&self, spec: &AppSpec, at: usize, theirs: &AppSpec) -> Option<String> {
         let ours = &spec.traffic.routes[at];
         let conflicts =
-            |route: &&Route| conflict((ours, ours.protocol(&spec.ports)), (route, route.protocol(&theirs.ports)));
+            |route: &&Route| conflict((ours, ours.protocol(spec.ports())), (route, route.protocol(theirs.ports())));
         let route = theirs.traffic.routes.iter().find(conflicts)?;
         let is_hidden = self.access.isolated(&spec.tenant).is_some_and(|own| own != theirs.tenant);
         if let Some(port) =

@@ -223,7 +223,7 @@ impl AppRuns {
 
     fn begin_program(&mut self, revision: &Revision) {
         self.has_exited = false;
-        self.waits = revision.spec.release.has_conditions();
+        self.waits = revision.spec.has_release_conditions();
         if self.waits || revision.spec.job().is_some() {
             self.count_since = revision.number;
         }
@@ -268,7 +268,7 @@ impl App {
     /// Decides what `next` has to wait for. Call it before `next` becomes the current revision.
     pub(super) fn prepare_runs_for(&mut self, next: &Revision) {
         // No request waits for such a service, so its old program is not started again for the rollout.
-        let is_down = next.spec.like_docker.is_some() && self.runs.stays_stopped();
+        let is_down = next.spec.template.like_docker.is_some() && self.runs.stays_stopped();
         self.last_good.take_if(|_| is_down);
         let before = &self.current.spec;
         // A new password must not repeat an import or a migration, but it may be what a failed one lacked.
@@ -279,11 +279,11 @@ impl App {
             self.runs.scheduled_until = self.runs.scheduled_until.max(next.at);
         }
         if is_same {
-            self.runs.waits &= next.spec.release.has_conditions();
+            self.runs.waits &= next.spec.has_release_conditions();
         } else {
             // What runs now must go on during the wait, also if it has not been ready for `min_ready` yet. An earlier one may not know its data.
             let is_in_use = before.job().map_or(!self.is_on_trial(), |job| job.schedule.is_some());
-            if is_in_use && !is_down && !self.runs.waits && next.spec.release.has_conditions() {
+            if is_in_use && !is_down && !self.runs.waits && next.spec.has_release_conditions() {
                 self.last_good = Some(self.current.clone());
             }
             self.runs.begin_program(next);
@@ -298,8 +298,10 @@ impl App {
 
 fn differs_only_in_secrets(before: &AppSpec, next: &AppSpec) -> bool {
     let mut with_old_secrets = next.clone();
-    for (secret, old) in with_old_secrets.mounts.secrets.iter_mut().zip(&before.mounts.secrets) {
-        secret.version = old.version;
+    for (secret, old) in
+        with_old_secrets.template.main.mounts.secrets.iter_mut().zip(&before.template.main.mounts.secrets)
+    {
+        secret.fixed_version = old.fixed_version;
     }
     before.runs_same(&with_old_secrets)
 }

@@ -82,7 +82,7 @@ impl Model {
     pub fn secret_users(&self, key: &str) -> impl Iterator<Item = &App> {
         let (tenant, name) = split_key(key);
         let uses = move |spec: &AppSpec| {
-            spec.mounts.secrets.iter().any(|mount| mount.name == name)
+            spec.template.main.mounts.secrets.iter().any(|mount| mount.name == name)
                 || spec.traffic.routes.iter().any(|route| route.certificate_secret() == Some(name))
                 || spec.metrics().iter().flat_map(MetricPolicy::secrets).any(|used| used == name)
         };
@@ -99,8 +99,8 @@ impl Model {
 
     /// Describes each secret whose version a spec names and the cluster lacks, as after a restore.
     pub fn lost_secrets(&self, spec: &AppSpec) -> impl Iterator<Item = String> {
-        let named = spec.mounts.secrets.iter().map(|mount| (object_key(&spec.tenant, &mount.name), mount));
-        named.filter(|(key, mount)| self.secret_version(key, mount.version).is_none()).map(|(key, mount)| {
+        let named = spec.secrets().map(|(mount, version)| (object_key(&spec.tenant, &mount.name), mount, version));
+        named.filter(|(key, _, version)| self.secret_version(key, *version).is_none()).map(|(key, mount, _)| {
             let name = with_tenant_flag(&spec.tenant, &mount.name);
             format!("the cluster lacks its version of secret {key}, so no new replica can start; run `bellows secret set {name}`")
         })
@@ -109,9 +109,10 @@ impl Model {
     /// Returns the apps whose newest revision names another version of a secret than the newest.
     pub fn apps_behind_secret(&self, key: &str) -> impl Iterator<Item = &App> {
         let (name, newest) = (split_key(key).1, self.newest_secret(key).map(|newest| newest.version));
-        let is_behind =
-            move |mount: &SecretMount| mount.name == name && newest.is_some_and(|newest| newest != mount.version);
-        self.apps_of(split_key(key).0).filter(move |app| app.current.spec.mounts.secrets.iter().any(is_behind))
+        let is_behind = move |(mount, version): (&SecretMount, u32)| {
+            mount.name == name && newest.is_some_and(|newest| newest != version)
+        };
+        self.apps_of(split_key(key).0).filter(move |app| app.current.spec.secrets().any(is_behind))
     }
 
     /// Adds a version, or removes the secret. Returns what happened.
@@ -120,10 +121,9 @@ impl Model {
         let Some(value) = value else { return format!("secret {key} removed") };
         self.last_secret_version += 1;
         versions.push(SecretVersion { version: self.last_secret_version, value, at });
-        let mounts =
-            self.apps_of(split_key(key).0).flat_map(App::history).flat_map(|revision| &revision.spec.mounts.secrets);
+        let mounts = self.apps_of(split_key(key).0).flat_map(App::history).flat_map(|revision| revision.spec.secrets());
         let newest = versions.iter().rev().take(KEPT_VERSIONS).map(|one| one.version);
-        let kept: BTreeSet<u32> = mounts.map(|mount| mount.version).chain(newest).collect();
+        let kept: BTreeSet<u32> = mounts.map(|(_, version)| version).chain(newest).collect();
         versions.retain(|one| kept.contains(&one.version));
         self.secrets.insert(key.to_owned(), versions);
         format!("secret {key} set to version {}", self.last_secret_version)

@@ -62,18 +62,18 @@ impl VolumeRecord {
 }
 
 pub fn volume_keys(spec: &AppSpec) -> impl Iterator<Item = String> {
-    spec.mounts.volumes.iter().map(|mount| object_key(&spec.tenant, &mount.name))
+    spec.volumes().iter().map(|mount| object_key(&spec.tenant, &mount.name))
 }
 
 pub fn mounts_volume(spec: &AppSpec, key: &str) -> bool {
     let (tenant, name) = split_key(key);
-    spec.tenant == tenant && spec.mounts.volumes.iter().any(|mount| mount.name == name)
+    spec.tenant == tenant && spec.volumes().iter().any(|mount| mount.name == name)
 }
 
 /// Returns whether the spec mounts the volume with `shared`.
 pub fn shares_volume(spec: &AppSpec, key: &str) -> bool {
     let (tenant, name) = split_key(key);
-    spec.tenant == tenant && spec.mounts.volumes.iter().any(|mount| mount.name == name && mount.shared)
+    spec.tenant == tenant && spec.volumes().iter().any(|mount| mount.name == name && mount.shared)
 }
 
 /// Names a secret or a volume in a command that people copy.

@@ -16,8 +16,7 @@ pub fn releases(view: &ClusterView<'_>, key: &str) -> Vec<Change> {
     let Some(newest) = view.model.newest_secret(key) else { return Vec::new() };
     let release = |app: &App| {
         let mut spec = app.with_wanted(*app.current.spec.clone());
-        let mounts = spec.mounts.secrets.iter_mut().filter(|mount| mount.name == split_key(key).1);
-        mounts.for_each(|mount| mount.version = newest.version);
+        spec.set_secret_version(split_key(key).1, newest.version);
         let digest = (view.rules.spec_digest)(&spec);
         AppDeclaration { spec: Box::new(spec), digest, expected: Some(app.generation) }.into()
     };

@@ -112,7 +112,7 @@ impl TopCandidates<'_> {
     fn evaluate(&self, node: NodeId) -> Option<Entry> {
         let (view, request) = (self.view, self.request);
         let entry = self.class.class.entry(node).filter(|entry| entry.eligible)?;
-        view.state.node(node).filter(|status| request.spec.resources.fits(&status.free()))?;
+        view.state.node(node).filter(|status| request.spec.resources().fits(&status.free()))?;
         let skew = request.spread.as_ref().map_or(Some(0), |spread| spread.zone_excess(entry.zone as usize))?;
         let key = rank(view, node, self.class.staying(node, view.replicas_on(request.app, node)), 0).key();
         let (skew, key) = Self { skew, keys_are_final: false, ..*self }.final_key(node, key)?;
@@ -146,7 +146,7 @@ impl TopCandidates<'_> {
         if !self.can_improve(tree.best_key()) {
             return;
         }
-        let need = &self.request.spec.resources;
+        let need = &self.request.spec.resources();
         let is_final =
             |(node, key): (NodeId, Key)| self.keys_are_final || self.final_key(node, key) == Some((self.skew, key));
         match tree.first_two(need, |node| class.class.leaf_of(node)) {

@@ -104,14 +104,14 @@ pub fn rejection(
     }
     let status = view.state.node(node)?;
     let free = status.free();
-    if spec.resources.fits(&(status.facts.capacity - status.reserved)) && !spec.resources.fits(&free) {
+    if spec.resources().fits(&(status.facts.capacity - status.reserved)) && !spec.resources().fits(&free) {
         return Some(rejection_by_app(view, node, request, class).unwrap_or(Filter::Booked));
     }
     // Memory comes first, because CPU alone does not keep out a first replica.
-    if spec.resources.memory > free.memory {
+    if spec.resources().memory > free.memory {
         return Some(Filter::Memory);
     }
-    if spec.resources.cpu > free.cpu {
+    if spec.resources().cpu > free.cpu {
         return Some(Filter::Cpu);
     }
     rejection_by_app(view, node, request, class)
@@ -171,7 +171,7 @@ pub fn fits_instead(
     let free = available_to(view, node, request.app) + old.resources;
     let full = view.state.apps.get(&request.app).is_some_and(|status| request.backoff(status).is_full(node, view.now));
     if out_of_service(view, node, spec).is_some()
-        || !spec.resources.fits(&free)
+        || !spec.resources().fits(&free)
         || full
         || view.volume_obstacle(request.app, spec).is_some()
     {

@@ -32,7 +32,7 @@ const RESERVATION_STEP: u64 = 4 << 20;
 /// Returns whether the leader lets reservations follow the app's peak. With standby, the peak only places new replicas:
 /// their agents then compute the reservations, because a part of the memory is in swap.
 pub fn follows_peak(spec: &AppSpec) -> bool {
-    spec.limits.measures_memory && spec.standby().is_none()
+    spec.measures_memory && spec.standby().is_none()
 }
 
 /// Returns the app whose peak counts: the runs of a job share one. A migration or a command says nothing about its
@@ -49,7 +49,7 @@ pub fn peak_of(view: &ClusterView<'_>, declared: &App) -> Option<MemoryPeak> {
 /// Returns the reservation for a replica that needs this much.
 pub fn with_margin(spec: &AppSpec, needed: Bytes) -> Bytes {
     let bytes = (needed.0 + needed.0 / 100 * MARGIN_PERCENT).next_multiple_of(RESERVATION_STEP);
-    Bytes(bytes).min(spec.memory_limit()).max(spec.resources.memory)
+    Bytes(bytes).min(spec.memory_limit()).max(spec.resources().memory)
 }
 
 /// Returns what each replica of an app reserves for the app's peak.
@@ -59,7 +59,7 @@ pub fn peak_reservation(view: &ClusterView<'_>, declared: &App, spec: &AppSpec) 
     let reservation = with_margin(spec, peak);
     // An app that nearly fills its node must still get replicas.
     let fits = || view.state.nodes().any(|(_, node)| reservation <= node.facts.capacity.memory);
-    if reservation == spec.resources.memory || fits() { reservation } else { peak.max(spec.resources.memory) }
+    if reservation == spec.resources().memory || fits() { reservation } else { peak.max(spec.resources().memory) }
 }
 
 /// Returns what a quota counts for a replica, and its part of the unused rest. Quotas do not count peaks, so a tenant
@@ -118,13 +118,13 @@ pub fn placed_resources(view: &ClusterView<'_>, app: AppId, revision: &Revision)
         let expected = spec.standby().and_then(|_| expected_memory(view, app, revision));
         expected.map(|expected| with_trial_margin(view, app, revision, expected))
     };
-    spec.resources.with_memory_of_at_least(measured.unwrap_or_default())
+    spec.resources().with_memory_of_at_least(measured.unwrap_or_default())
 }
 
 /// Returns the revision's spec with [`placed_resources`].
 pub fn placed_spec<'r>(view: &ClusterView<'_>, app: AppId, revision: &'r Revision) -> Cow<'r, AppSpec> {
     let (spec, resources) = (revision.spec.as_ref(), placed_resources(view, app, revision));
-    if resources == spec.resources { Cow::Borrowed(spec) } else { Cow::Owned(AppSpec { resources, ..spec.clone() }) }
+    if resources == spec.resources() { Cow::Borrowed(spec) } else { Cow::Owned(spec.clone().with_resources(resources)) }
 }
 
 /// Returns what is set aside for a start in the background whose need is not known: up to its limit, as far as the node has room.
@@ -142,7 +142,7 @@ pub fn still_set_aside(view: &ClusterView<'_>, replica: &Replica) -> Resources {
 
 /// Returns the declared resources, with more memory as far as the node has room.
 pub fn reservation_up_to(memory: Bytes, spec: &AppSpec, node: &NodeStatus) -> Resources {
-    spec.resources.with_memory_of_at_least(memory.min(node.free().memory))
+    spec.resources().with_memory_of_at_least(memory.min(node.free().memory))
 }
 
 /// Rejects nodes by their measured memory.
@@ -155,7 +155,7 @@ impl UnusedMemoryFilter {
     /// Also counts what earlier replicas have grown to. That may be too much, so it never delays a start for requests.
     pub fn for_background(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Self {
         let reported = view.state.apps.get(&app).and_then(|status| status.standby.replacement_memory);
-        let has_volume = !revision.spec.mounts.volumes.is_empty();
+        let has_volume = !revision.spec.volumes().is_empty();
         let grown = reported.filter(|(digest, _)| has_volume || *digest == revision.digest);
         let grown = grown.map(|(_, memory)| memory.min(revision.spec.memory_limit()));
         let known = expected_memory(view, app, revision).max(grown);
@@ -167,7 +167,7 @@ impl UnusedMemoryFilter {
     pub fn for_overcommit(view: &ClusterView<'_>, app: AppId, revision: &Revision) -> Option<Self> {
         revision.spec.standby()?;
         let placed = placed_resources(view, app, revision);
-        (placed != revision.spec.resources).then(|| Self { expected_memory: expected_memory(view, app, revision) })
+        (placed != revision.spec.resources()).then(|| Self { expected_memory: expected_memory(view, app, revision) })
     }
 
     /// Returns whether the memory is really free, whatever the replicas on the node declare, and the agent would not end the replica at once.
@@ -175,9 +175,9 @@ impl UnusedMemoryFilter {
         let Some(node) = view.state.node(node) else { return false };
         let capacity = node.facts.capacity.memory;
         // An app that reserves a whole node must be able to start once, so that it is measured.
-        let unmeasured = if node.replicas.is_empty() { Bytes(0) } else { spec.resources.memory };
+        let unmeasured = if node.replicas.is_empty() { Bytes(0) } else { spec.resources().memory };
         let fits_beside = |used: Bytes| {
-            used + spec.resources.memory <= capacity + NODE_OVERHEAD
+            used + spec.resources().memory <= capacity + NODE_OVERHEAD
                 && used + self.expected_memory.unwrap_or(unmeasured) <= memory_pressure_threshold(capacity)
         };
         let used = node.measured.used.memory + node.unmeasured.memory;
@@ -211,7 +211,7 @@ pub fn delayed_wakes(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> BTre
     let ids = view.state.apps.get(&app).into_iter().flat_map(|status| &status.standby.replicas);
     let replicas = ids.filter_map(|id| view.state.replicas.get(*id));
     let delayed = replicas
-        .filter(|one| one.has_delayed_wake() && one.counts().standby > 0 && !has_outgrown_node(one, spec.resources));
+        .filter(|one| one.has_delayed_wake() && one.counts().standby > 0 && !has_outgrown_node(one, spec.resources()));
     delayed.filter_map(|replica| Some((replica.node, replica.standby.as_ref()?.report.shortage))).collect()
 }
 

@@ -30,7 +30,7 @@ impl Rejections {
         let spec = &*placed_spec(view, app, revision);
         let mut class = take_class(classes, view, (app, spec), false);
         let spread = SpreadState::of(view, app, spec, &class.class, false);
-        let is_memory_measured = spec.resources != revision.spec.resources;
+        let is_memory_measured = spec.resources() != revision.spec.resources();
         let request = PlacementRequest { is_memory_measured, ..PlacementRequest::new(view, app, spec, spread, trial) };
         let holds = |known: &Self| known.holds_for_named_nodes(view, &request, &class.class);
         let recent = class.class.rejections.as_ref().filter(|(at, _)| view.now < *at + view.limits.tick);
@@ -46,7 +46,7 @@ impl Rejections {
 
     /// Returns whether the same causes keep out a replica of another app of the class.
     fn applies_to(&self, request: &PlacementRequest<'_>) -> bool {
-        let size = request.spec.resources;
+        let size = request.spec.resources();
         let applies = |(filter, rejected): (&Filter, &RejectedNodes)| match filter {
             Filter::Cpu => size.cpu > rejected.free.cpu,
             Filter::Memory => size.memory > rejected.free.memory,
@@ -109,7 +109,7 @@ impl Rejections {
         let main_cause = self.0.iter().max_by_key(|(filter, rejected)| (**filter == Filter::DiskFull, rejected.count));
         let remedy = main_cause.map_or("", |(filter, rejected)| short_remedy(*filter, rejected.is_memory_measured));
         let is_full = [Filter::Cpu, Filter::Memory].iter().any(|filter| self.0.contains_key(filter));
-        let remedy = match is_full && !spec.mounts.volumes.is_empty() {
+        let remedy = match is_full && !spec.volumes().is_empty() {
             _ if view.state.bookings.of_app(app).any(|(_, booking)| !booking.sources.is_empty()) => {
                 "Replicas that free capacity for it are finishing their work"
             }
@@ -141,12 +141,12 @@ impl RejectedNodes {
     }
 
     fn cause(&self, filter: Filter, spec: &AppSpec) -> String {
-        let requested = spec.resources;
+        let requested = spec.resources();
         let label = spec.spread.as_ref().map_or("", |spread| &spread.by);
         match filter {
             Filter::NoVolume => "without the app's volumes".to_owned(),
             Filter::Architecture(architecture) => {
-                format!("with the architecture {architecture}, which image {} lacks", spec.image)
+                format!("with the architecture {architecture}, which image {} lacks", spec.template.main.image)
             }
             Filter::OutdatedAgent => "with an outdated agent".to_owned(),
             Filter::DiskFull => "with a full disk".to_owned(),
@@ -180,7 +180,7 @@ impl RejectedNodes {
             Filter::NoVolume => "`bellows volume move` moves them while their node runs".to_owned(),
             Filter::Architecture(architecture) => format!(
                 "provide the image for linux/{architecture} too, and run `bellows apply` with `--pull` or `--build`; or add an {} node",
-                Architecture::list(spec.image_manifests.architectures())
+                Architecture::list(spec.template.main.image_manifests.architectures())
             ),
             Filter::OutdatedAgent => format!("upgrade the agent of {first}{others}"),
             Filter::DiskFull => format!("free space on the disk of the agent's state folder on {first}{others}"),
@@ -194,15 +194,15 @@ impl RejectedNodes {
                 "a wake needs the memory that the replica had while awake; stop replicas there (`bellows explain {first}`), or add a node"
             ),
             Filter::Cpu => {
-                let (requested, free) = (spec.resources.cpu, self.free.cpu);
+                let (requested, free) = (spec.resources().cpu, self.free.cpu);
                 room_remedy("resources.cpu", "CPU", requested > self.capacity.cpu, (requested, free, self.capacity.cpu))
             }
             Filter::Memory if self.is_memory_measured => format!(
                 "stop replicas there, add a node with {} of free memory, or set a lower `resources.memory_limit` if the app needs less now",
-                spec.resources.memory
+                spec.resources().memory
             ),
             Filter::Memory => {
-                let (requested, free, capacity) = (spec.resources.memory, self.free.memory, self.capacity.memory);
+                let (requested, free, capacity) = (spec.resources().memory, self.free.memory, self.capacity.memory);
                 room_remedy("resources.memory", "memory", requested > capacity, (requested, free, capacity))
             }
             Filter::Booked => format!(

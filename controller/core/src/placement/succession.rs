@@ -28,7 +28,7 @@ pub fn room_of_predecessor(view: &ClusterView<'_>, app: AppId) -> Resources {
 pub fn beside_predecessor<'a>(view: &ClusterView<'_>, app: AppId, mut spec: Cow<'a, AppSpec>) -> Cow<'a, AppSpec> {
     if let Some(home) = node_of_predecessor(view, app) {
         let spec = spec.to_mut();
-        spec.resources = spec.resources - reserved_by(view, app, home);
+        spec.template.main.resources = spec.resources() - reserved_by(view, app, home);
         spec.max_per_node = None;
     }
     spec
@@ -48,7 +48,7 @@ fn find_obstacle(view: &ClusterView<'_>, app: AppId) -> Option<(NodeId, Obstacle
         Some(Filter::Constraint(_)) => Some((home, Obstacle::Constraints)),
         Some(Filter::Architecture(architecture)) => Some((home, Obstacle::Architecture(architecture))),
         Some(Filter::DiskFull) => Some((home, Obstacle::DiskFull)),
-        _ => (!can_grow_to(view, app, home, spec.resources)).then_some((home, Obstacle::NoRoom)),
+        _ => (!can_grow_to(view, app, home, spec.resources())).then_some((home, Obstacle::NoRoom)),
     }
 }
 
@@ -65,11 +65,14 @@ pub fn obstacle(view: &ClusterView<'_>, app: AppId) -> Option<String> {
     let problem = match obstacle {
         Obstacle::Constraints => "does not meet its `constraints`. Change them".to_owned(),
         Obstacle::Architecture(architecture) => {
-            format!("is {architecture}, which image {} lacks. Provide the image for it", newest.spec.image)
+            format!(
+                "is {architecture}, which image {} lacks. Provide the image for it",
+                newest.spec.template.main.image
+            )
         }
         Obstacle::DiskFull => "has a full disk. Free space there".to_owned(),
         Obstacle::NoRoom => {
-            let Resources { cpu, memory } = newest.spec.resources;
+            let Resources { cpu, memory } = newest.spec.resources();
             format!(
                 "has no capacity for {cpu} CPU and {memory} memory. Lower `resources`, stop other replicas there (see `bellows explain {name}`)"
             )
@@ -93,7 +96,7 @@ pub fn revision_that_stays<'a>(view: &ClusterView<'a>, app: AppId) -> Option<&'a
 pub fn may_wait_on_unheard_node(view: &ClusterView<'_>, app: AppId) -> bool {
     let Some(declared) = view.model.apps.get(&app).filter(|declared| declared.stops_first()) else { return false };
     let newest = &declared.current.spec;
-    declared.fallback().is_some_and(|good| good.spec.ports != newest.ports)
+    declared.fallback().is_some_and(|good| good.spec.ports() != newest.ports())
         && view.model.volume_node(newest).is_some_and(|home| view.is_unheard(home))
 }
 
@@ -106,6 +109,6 @@ fn can_grow_to(view: &ClusterView<'_>, app: AppId, node: NodeId, total: Resource
 pub fn fits_beside_volumes(view: &ClusterView<'_>, declared: &App) -> bool {
     let spec = &declared.current.spec;
     let can_run =
-        |home| out_of_service(view, home, spec).is_none() && can_grow_to(view, declared.id, home, spec.resources);
+        |home| out_of_service(view, home, spec).is_none() && can_grow_to(view, declared.id, home, spec.resources());
     view.model.volume_node(spec).is_none_or(can_run)
 }

@@ -86,7 +86,7 @@ fn may_order(view: &ClusterView<'_>, granted: &GrantedAllowance) -> bool {
         && image_holder.is_none_or(|first| first == node)
         && view.replicas_on(allowance.app, node) == 0
         && out_of_service(view, node, spec).is_none()
-        && spec.resources.fits(&available_to(view, node, allowance.app))
+        && spec.resources().fits(&available_to(view, node, allowance.app))
 }
 
 /// Returns the spec with the resources that an agent needs to use the allowance.
@@ -97,7 +97,7 @@ fn allowed_spec<'a>(view: &ClusterView<'_>, declared: &'a App) -> Cow<'a, AppSpe
 
 fn has_room(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> bool {
     out_of_service(view, node, spec).is_none()
-        && view.state.node(node).is_some_and(|status| spec.resources.fits(&status.free()))
+        && view.state.node(node).is_some_and(|status| spec.resources().fits(&status.free()))
 }
 
 /// Plans the apps whose allowances depend on a change of the node's load.
@@ -252,7 +252,7 @@ fn nodes_to_allow(view: &ClusterView<'_>, app: AppId) -> Vec<NodeId> {
     let has_allowance = |node: NodeId| allowed.iter().any(|one| one.node == node && one.withdrawn_in.is_none());
     let fits = |node: &NodeId| {
         out_of_service(view, *node, spec).is_none()
-            && view.state.node(*node).is_some_and(|status| spec.resources.fits(&status.facts.capacity))
+            && view.state.node(*node).is_some_and(|status| spec.resources().fits(&status.facts.capacity))
             && !is_other_node_better(*node)
             && !status.backoff.is_full(*node, view.now)
             && status.backoff.distrust(*node, view.now) == 0

@@ -163,10 +163,10 @@ fn needed_beside_volumes(view: &ClusterView<'_>, declared: &App, earlier: &[Book
         // A revision that does not fit would block other apps for nothing.
         let ledger = NodeLedger::without(view, home, |id| earlier.contains(&id)).rest;
         let fits = |one: &Booking| ledger.clone().book(one.size, &one.sources).missing == Resources::default();
-        let fallback = declared.fallback().map(|good| good.spec.resources).unwrap_or_default();
+        let fallback = declared.fallback().map(|good| good.spec.resources()).unwrap_or_default();
         let measured =
             size_with_rollback(declared).with_memory_of_at_least(memory_by_peak(view, app, &declared.current));
-        let sizes = [measured, size_with_rollback(declared), declared.current.spec.resources, fallback];
+        let sizes = [measured, size_with_rollback(declared), declared.current.spec.resources(), fallback];
         let mut bookings =
             sizes.into_iter().map(|size| rest_of(view, app, home, size.times(view.needed(app)), earlier));
         needed.extend(bookings.find(fits).map(|booking| (home, booking)));
@@ -197,7 +197,7 @@ fn is_stopping_first(view: &ClusterView<'_>, declared: &App) -> bool {
 
 /// Returns the size of a replica, or that of the last good revision if it is larger, because a rollback may follow.
 pub fn size_with_rollback(declared: &App) -> Resources {
-    declared.current.spec.resources.max(declared.fallback().map(|good| good.spec.resources).unwrap_or_default())
+    declared.current.spec.resources().max(declared.fallback().map(|good| good.spec.resources()).unwrap_or_default())
 }
 
 /// Returns the node that gets the app's volumes, while they are being moved or restored.

@@ -19,15 +19,15 @@ const CHECK_EVERY_MS: u64 = 200;
 
 pub fn advance(ctx: &mut LeaderContext<'_>, declared: &App) {
     let spec = &declared.current.spec;
-    let is_left_to_run =
-        declared.runs.before_release.is_some() || (spec.release.before.is_some() && declared.runs.has_started());
+    let is_left_to_run = declared.runs.before_release.is_some()
+        || (spec.template.before_release.is_some() && declared.runs.has_started());
     if !declared.runs.waits || is_left_to_run || declared.runs.is_stopped {
         return;
     }
     if unmet(&ctx.view(), declared).is_some() {
         return check_again(ctx, declared);
     }
-    let step = match &spec.release.before {
+    let step = match &spec.template.before_release {
         None => RunStep::DependenciesMet(declared.current.number),
         Some(before) => {
             let run = spec.for_run(RunOptions { limits: before.limits, is_interactive: false });
@@ -53,7 +53,7 @@ pub fn unmet(view: &ClusterView<'_>, declared: &App) -> Option<String> {
         Some(format!("{name}, which {problem}"))
     });
     // The app must not be stopped for a run that cannot start.
-    let would_stop = spec.release.before.is_some() && declared.has_no_trial() && declared.is_on_trial();
+    let would_stop = spec.template.before_release.is_some() && declared.has_no_trial() && declared.is_on_trial();
     unmet.or_else(|| {
         (would_stop && !fits_beside_volumes(view, declared)).then(|| {
             "the node of its volumes, which cannot run it now; check `resources`, `constraints` and `bellows nodes`"
@@ -86,7 +86,7 @@ fn dependency_problem(view: &ClusterView<'_>, declared: &App, other: &App) -> Op
         _ if other.runs.has_exited => has_exited_too_early(declared, other).then_some("has exited"),
         _ if view.is_paused(other) => Some("is stopped for a moment"),
         0 => view.bounds(other).is_none().then_some("is scaled to 0 replicas"),
-        _ if is_start_enough(declared, other) && other.current.spec.like_docker.is_some() => {
+        _ if is_start_enough(declared, other) && other.current.spec.template.like_docker.is_some() => {
             (!docker::has_started(view, other)).then_some("has not started")
         }
         _ if ready == 0 => Some("is not ready"),
@@ -95,17 +95,12 @@ fn dependency_problem(view: &ClusterView<'_>, declared: &App, other: &App) -> Op
 }
 
 fn is_start_enough(declared: &App, other: &App) -> bool {
-    declared
-        .current
-        .spec
-        .like_docker
-        .as_ref()
-        .is_some_and(|rules| rules.only_started.contains(&other.current.spec.name))
+    declared.current.spec.release.only_started.contains(&other.current.spec.name)
 }
 
 /// Returns whether a dependency has exited without giving what the app waits for. Under Docker, that is its health.
 pub fn has_exited_too_early(declared: &App, other: &App) -> bool {
-    other.runs.exit().is_some_and(|ended| match declared.current.spec.like_docker {
+    other.runs.exit().is_some_and(|ended| match declared.current.spec.template.like_docker {
         Some(_) => !is_start_enough(declared, other),
         None => ended.exit != ExitStatus::Code(0),
     })

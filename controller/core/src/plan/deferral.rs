@@ -54,7 +54,7 @@ pub(super) fn data_opened(declared: &App, revision: RevisionNumber) -> Option<Ru
 /// Keeps the last good revision from serving during the test of `next`, if the newest one has replaced it already.
 pub(super) fn before_apply(ctx: &mut LeaderContext<'_>, declared: &App, next: &AppSpec) {
     let has_never_run = ctx.state.apps.get(&declared.id).is_some_and(|status| status.release.has_never_run());
-    if declared.is_on_trial() || has_never_run || next.release.recreates || next.mounts.has_one_writer() {
+    if declared.is_on_trial() || has_never_run || next.release.recreates || next.template.main.mounts.has_one_writer() {
         return;
     }
     if let Some(step) = data_opened(declared, declared.current.number) {
@@ -77,7 +77,7 @@ fn note_proof(ctx: &mut LeaderContext<'_>, declared: &App, good: &Revision) {
     let Some(status) = ctx.state.apps.get(&declared.id).filter(|status| status.release.starts.is_none()) else {
         return;
     };
-    let is_old_writer_alive = good.spec.mounts.has_one_writer()
+    let is_old_writer_alive = good.spec.template.main.mounts.has_one_writer()
         && status.counts.current == 0
         && ctx
             .view()
@@ -96,8 +96,9 @@ fn failed_start(view: &ClusterView<'_>, declared: &App, good: &Revision, status:
     }
     // Without a volume, no node can be asked in advance whether the revision fits.
     let (old, new) = (&good.spec, &declared.current.spec);
-    let loses_architecture = old.image_manifests.architectures().any(|architecture| !new.runs_on(architecture));
-    let asks_more = !new.resources.fits(&old.resources) || new.constraints != old.constraints || loses_architecture;
+    let loses_architecture =
+        old.template.main.image_manifests.architectures().any(|architecture| !new.runs_on(architecture));
+    let asks_more = !new.resources().fits(&old.resources()) || new.constraints != old.constraints || loses_architecture;
     let is_capacity_coming =
         status.counts.alive() > 0 || view.state.bookings.has_app(declared.id) || !view.state.pools.pools.is_empty();
     let unplaced = status.unplaced.as_ref().filter(|unplaced| view.now >= unplaced.since + LATE_AFTER)?;

@@ -22,7 +22,7 @@ pub fn record_exit(ctx: &mut LeaderContext<'_>, declared: &App) -> bool {
 /// Only the newest replica of a revision counts. An earlier one has been replaced.
 pub fn unrecorded_exit<'a>(view: &ClusterView<'a>, declared: &App) -> Option<&'a TerminatedReplica> {
     let revisions = [&declared.current, declared.serving()].into_iter();
-    revisions.filter(|revision| revision.spec.like_docker.is_some()).find_map(|revision| {
+    revisions.filter(|revision| revision.spec.template.like_docker.is_some()).find_map(|revision| {
         let terminated = view.state.apps.get(&declared.id)?.terminated.iter();
         let newest = terminated.filter(|one| revision.runs_like(one.revision)).max_by_key(|one| one.id)?;
         let has_successor =
@@ -39,13 +39,13 @@ pub fn is_replaced_after_exit(view: &ClusterView<'_>, replica: &Replica) -> bool
 /// Returns what the app offers now, which a new replica must offer too before it is ready.
 pub fn predecessor(view: &ClusterView<'_>, new: &Replica) -> Option<Box<DockerState>> {
     let spec = &view.model.apps.get(&new.app)?.revision(new.revision)?.spec;
-    spec.like_docker.as_ref()?;
+    spec.template.like_docker.as_ref()?;
     // A large app has a ready replica among its oldest, or none at all.
     let oldest = view.replicas_of(new.app).map(|(_, replica)| replica).take(MAX_COMPARED);
     let old = oldest.filter(|one| serves(one)).find(|one| one.id != new.id)?;
     old.observed.docker.clone().or_else(|| {
         // Without `like_docker`, it is ready by its check or by its first port.
-        let first = view.spec_of(&old.origin())?.ports.first();
+        let first = view.spec_of(&old.origin())?.template.network.ports.first();
         Some(Box::new(DockerState { ports: first.map(|port| port.port).into_iter().collect(), health: None }))
     })
 }
@@ -58,7 +58,7 @@ fn serves(replica: &Replica) -> bool {
 
 /// Returns the best health of the replicas that serve. `None` without such a replica, or without a check.
 pub fn health(view: &ClusterView<'_>, declared: &App) -> Option<DockerHealth> {
-    declared.serving().spec.like_docker.as_ref()?;
+    declared.serving().spec.template.like_docker.as_ref()?;
     let replicas = view.replicas_of(declared.id).map(|(_, replica)| replica);
     let serving = replicas.filter(|replica| serves(replica) && replica.retirement.is_none());
     serving.filter_map(|replica| replica.observed.docker.as_ref()?.health).min_by_key(|health| match health {
@@ -85,7 +85,7 @@ pub fn refused_ports(view: &ClusterView<'_>, declared: &App) -> Vec<u16> {
         return spec.known_ports().chain([ALL_PORTS]).collect();
     }
     // A new leader may not have heard of the replica yet.
-    let is_known = spec.like_docker.is_some() && view.state.route_changes.complete;
+    let is_known = spec.template.like_docker.is_some() && view.state.route_changes.complete;
     match view.state.apps.get(&declared.id).filter(|_| is_known).map(|status| &status.opened) {
         None => Vec::new(),
         // Its dependents start now, and the report of its ports may be older than that of its check.

@@ -63,7 +63,7 @@ fn evict_for_run(ctx: &mut LeaderContext<'_>, run: AppId, released: &App) -> Opt
     }
     let slot = evict_good_replica(ctx, released)?;
     let Replica { id, node, .. } = *ctx.state.replicas.at(slot);
-    let booking = Booking::new(run, BookingPurpose::Replica, released.current.spec.resources, ctx.now);
+    let booking = Booking::new(run, BookingPurpose::Replica, released.current.spec.resources(), ctx.now);
     ctx.state.book(node, Booking { sources: vec![id], ..booking });
     ctx.state.to_plan.extend([run, released.id]);
     Some(slot)

@@ -61,12 +61,17 @@ pub fn nodes_for(view: &ClusterView<'_>, app: &App) -> BTreeSet<NodeId> {
         return chosen;
     }
     let (spec, images) = (&app.serving().spec, &view.state.images);
-    let hash = spec.image_digest.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+    let hash = spec
+        .template
+        .main
+        .image_digest
+        .bytes()
+        .fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
     let first = NodeId(1 + hash % view.model.last_node.0.max(1));
     let others = images.nodes.range(first..).chain(images.nodes.range(..first)).map(|(node, _)| *node);
     let can_run = |node: &NodeId| {
         out_of_service(view, *node, spec).is_none()
-            && view.state.node(*node).is_some_and(|status| spec.resources.fits(&status.facts.capacity))
+            && view.state.node(*node).is_some_and(|status| spec.resources().fits(&status.facts.capacity))
     };
     let mut candidates = images.holders(spec.manifest_digests(), first).chain(others).filter(can_run);
     while chosen.len() < NODES_PER_APP

@@ -28,7 +28,7 @@ fn measured_on(view: &ClusterView<'_>, node: NodeId) -> Vec<MeasuredReservation>
         let wanted = peak_reservation(view, declared, spec).max(with_margin(spec, replica.observed.needed_memory));
         Some(MeasuredReservation {
             slot: *slot,
-            declared: spec.resources.memory,
+            declared: spec.resources().memory,
             reserved: replica.resources.memory,
             wanted,
         })

@@ -74,10 +74,10 @@ fn propose(ctx: &mut LeaderContext<'_>, declared: &App, good: &Revision, is_firs
 /// and stays within the quota. Returns what it leaves out for that.
 fn spec_to_return_to(view: &ClusterView<'_>, declared: &App, good: &Revision) -> (AppSpec, Vec<String>) {
     let mut spec = declared.with_wanted(*good.spec.clone());
-    if let (true, Scale::Fixed { replicas }) = (spec.mounts.has_one_writer(), &mut spec.scale) {
+    if let (true, Scale::Fixed { replicas }) = (spec.template.main.mounts.has_one_writer(), &mut spec.scale) {
         *replicas = (*replicas).min(1);
     }
-    let room = view.model.room_to_declare(declared, spec.resources, view.now).unwrap_or(u32::MAX);
+    let room = view.model.room_to_declare(declared, spec.resources(), view.now).unwrap_or(u32::MAX);
     let least = match &mut spec.scale {
         Scale::Fixed { replicas } => replicas,
         Scale::Auto(policy) => &mut policy.min,

@@ -69,7 +69,7 @@ fn start_successor(ctx: &mut LeaderContext<'_>, batch: StartBatch<'_>) -> u32 {
     let StartBatch { app, revision, spec, reason, .. } = batch;
     let view = ctx.view();
     let Some(counts) = view.state.apps.get(&app).map(|status| status.counts) else { return 0 };
-    let is_larger = follows_peak(spec) && placed_resources(&view, app, revision) != spec.resources;
+    let is_larger = follows_peak(spec) && placed_resources(&view, app, revision) != spec.resources();
     let is_successor = counts.staying() <= 1 && (reason.is_trial() || counts.outdated == 1);
     let beside_predecessor = || {
         let mut replicas = view.replicas_of(app).map(|(_, replica)| replica);
@@ -79,7 +79,7 @@ fn start_successor(ctx: &mut LeaderContext<'_>, batch: StartBatch<'_>) -> u32 {
         return if is_successor && is_larger { start_batch(ctx, batch) } else { 0 };
     };
 
-    let lacking = spec.resources - available_to(&view, node, app);
+    let lacking = spec.resources() - available_to(&view, node, app);
     let is_kept_out = is_larger || lacking.memory > Bytes(0);
     if !is_kept_out || lacking.cpu > CpuMilli(0) || lacking.memory > reservations::beyond_declared(&view, node) {
         return 0;
@@ -191,11 +191,11 @@ fn start_one_booked(ctx: &mut LeaderContext<'_>, batch: StartBatch<'_>, node: No
 /// Returns what a replica needs to start in a booking. The capacity of its predecessor is enough, whatever was measured.
 fn size_in_booking(view: &ClusterView<'_>, batch: StartBatch<'_>, node: NodeId) -> Resources {
     if !follows_peak(batch.spec) {
-        return batch.spec.resources;
+        return batch.spec.resources();
     }
     let own = view.state.bookings.on(node).filter(|(_, booking)| booking.app == batch.app);
     let booked = own.map(|(_, booking)| booking.size.memory).max().unwrap_or_default();
-    batch.revision.spec.resources.with_memory_of_at_least(booked.min(batch.spec.resources.memory))
+    batch.revision.spec.resources().with_memory_of_at_least(booked.min(batch.spec.resources().memory))
 }
 
 /// Cancels the app's booking on a node that holds the most. One beside a volume shrinks when the app is planned.

@@ -90,7 +90,7 @@ pub fn plan_despite_missing(ctx: &mut LeaderContext<'_>, app: AppId) {
 fn note_pause(ctx: &mut LeaderContext<'_>, declared: &App) {
     let is_tried = declared.is_on_trial() && declared.current.spec.takes_jobs();
     let waits = is_tried && !ctx.view().needs_trial(declared);
-    let start_time = declared.current.spec.health.declared_start_time();
+    let start_time = declared.current.spec.template.main.health.declared_start_time();
     let until = ctx.now + LONGEST_TRIAL_ALONE + start_time + min_ready(&ctx.view(), declared);
     let Some(status) = ctx.state.apps.get_mut(&declared.id) else { return };
     if std::mem::replace(&mut status.trial.has_waited, waits) && is_tried && !waits {

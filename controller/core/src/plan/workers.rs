@@ -84,7 +84,7 @@ pub fn is_drain_urgent(view: &ClusterView<'_>, app: AppId) -> bool {
 /// finish, while jobs that wait in the queue are safe.
 pub fn last_stop_in_drain(view: &ClusterView<'_>, replica: &Replica) -> Option<Timestamp> {
     let deadline = stop_deadline(view, replica)?;
-    let has_no_ports = view.spec_of(&replica.origin()).is_some_and(|spec| spec.ports.is_empty());
+    let has_no_ports = view.spec_of(&replica.origin()).is_some_and(|spec| spec.ports().is_empty());
     (has_no_ports && has_metrics(view, replica))
         .then(|| Timestamp(deadline.0.saturating_sub(view.stop_times(replica.app).1.0)))
 }
@@ -108,7 +108,8 @@ pub fn job_time_when_idle(view: &ClusterView<'_>, replica: &Replica, is_for_room
 /// Such a worker may hang. With the whole time for a job, it would keep the revision that corrects it from its room or its volume.
 fn has_failed_to_start(view: &ClusterView<'_>, replica: &Replica) -> bool {
     let observed = &replica.observed;
-    let declared = view.spec_of(&replica.origin()).map(|spec| spec.health.declared_start_time()).unwrap_or_default();
+    let declared =
+        view.spec_of(&replica.origin()).map(|spec| spec.template.main.health.declared_start_time()).unwrap_or_default();
     replica.was_never_ready()
         && !observed.busy_mark
         && !observed.failures().unhealthy.is_empty()
@@ -117,7 +118,7 @@ fn has_failed_to_start(view: &ClusterView<'_>, replica: &Replica) -> bool {
 
 /// Returns how long an orphan that an operator has removed may finish its job. One with a volume may write to outdated data.
 pub fn time_when_discarded(view: &ClusterView<'_>, replica: &Replica) -> Millis {
-    let spec = view.spec_of(&replica.origin()).filter(|spec| spec.mounts.volumes.is_empty());
+    let spec = view.spec_of(&replica.origin()).filter(|spec| spec.volumes().is_empty());
     let can_stop_after_job = stop_after_job(view, replica, view.now).is_some();
     spec.filter(|_| can_stop_after_job).map_or(Millis(0), |spec| spec.drain_deadline)
 }
@@ -130,7 +131,7 @@ pub fn stop_after_job(view: &ClusterView<'_>, replica: &Replica, deadline: Times
     let has_successor = view.model.apps.get(&replica.app).is_some_and(|app| !app.has_no_trial());
     let has_ports = view
         .spec_of(&replica.origin())
-        .is_some_and(|spec| !spec.ports.is_empty() || (spec.names.all_ports && has_successor));
+        .is_some_and(|spec| !spec.ports().is_empty() || (spec.template.network.all_ports && has_successor));
     let is_routed = has_ports && replica.ownership.counts() && !replica.was_never_ready() && !replica.is_stopping();
     let may_have_requests = is_routed && (!replica.observed.parked || replica.observed.requests > 0);
     if !is_worker(view, replica) || may_have_requests {

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use bellows_types::pool::PoolSpec;
-use bellows_types::{AppSpec, NodeId, Resources};
+use bellows_types::{NodeId, Resources};
 
 use super::closing::{RemainingNodes, replicas_to_move};
 use super::packing::Bin;
@@ -80,12 +80,12 @@ fn demands_of<'a>(view: &ClusterView<'a>, node: NodeId) -> Vec<NeededReplicas<'a
     let mut demands: Vec<NeededReplicas<'a>> = Vec::new();
     for replica in replicas_to_move(view, node) {
         let (app, resources) = (replica.app, replica.resources);
-        if let Some(same) = demands.last_mut().filter(|last| last.app == app && last.spec.resources == resources) {
+        if let Some(same) = demands.last_mut().filter(|last| last.app == app && last.spec.resources() == resources) {
             same.count += 1;
         } else if let Some(spec) = view.model.apps.get(&app).map(|declared| &*declared.serving().spec) {
-            let spec = match spec.resources == resources {
+            let spec = match spec.resources() == resources {
                 true => Cow::Borrowed(spec),
-                false => Cow::Owned(AppSpec { resources, ..spec.clone() }),
+                false => Cow::Owned(spec.clone().with_resources(resources)),
             };
             demands.push(NeededReplicas { app, spec, count: 1 });
         }

@@ -153,7 +153,7 @@ impl<'a> ServerPlan<'a> {
     }
 
     fn place(&mut self, at: usize, NeededReplicas { app, spec, .. }: &NeededReplicas<'_>) -> bool {
-        let Some(packed) = self.packing.place(*app, spec, spec.resources) else { return false };
+        let Some(packed) = self.packing.place(*app, spec, spec.resources()) else { return false };
         self.outcomes[at].note_placed(packed.bin);
         true
     }
@@ -190,7 +190,7 @@ impl<'a> ServerPlan<'a> {
 
         for pool in pools {
             let bin = self.supplies[pool].next_bin();
-            if let Some(packed) = bin.and_then(|bin| self.packing.place_with(bin, *app, spec, spec.resources)) {
+            if let Some(packed) = bin.and_then(|bin| self.packing.place_with(bin, *app, spec, spec.resources())) {
                 self.note_added(pool, AdditionCause::Replicas(at));
                 self.outcomes[at].note_placed(packed.bin);
                 return true;

@@ -140,7 +140,7 @@ pub(crate) fn why_pinned(view: &ClusterView<'_>, data: &NodesWithData, node: Nod
 fn why_kept(view: &ClusterView<'_>, data: &NodesWithData, node: NodeId) -> Option<&'static str> {
     let why = |replica: &Replica| match view.spec_of(&replica.origin()) {
         _ if replica.ownership == OwnershipStatus::Orphan => Some("it runs a replica of an unknown app"),
-        Some(spec) if spec.mounts.has_writable_host_folder() => {
+        Some(spec) if spec.template.main.mounts.has_writable_host_folder() => {
             Some("a replica writes to a folder of the node (`host_folders`)")
         }
         _ if view.model.active_run(replica.app).is_some() => None,

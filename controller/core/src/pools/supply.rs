@@ -119,7 +119,10 @@ impl<'a> PoolSupply<'a> {
     pub fn mismatch(&self, view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
         let pool = &self.status.spec;
         if !spec.runs_on(pool.architecture) {
-            return Some(format!("pool {} is {}, which image {} lacks", pool.name, pool.architecture, spec.image));
+            return Some(format!(
+                "pool {} is {}, which image {} lacks",
+                pool.name, pool.architecture, spec.template.main.image
+            ));
         }
         if !pool.suits(spec) {
             let what =
@@ -127,7 +130,7 @@ impl<'a> PoolSupply<'a> {
             return Some(format!("the servers of pool {} {what}", pool.name));
         }
         let DeliveredServer { key, facts, .. } = self.status.recent_server(view.now)?;
-        let suits = spec.resources.fits(&facts.capacity)
+        let suits = spec.resources().fits(&facts.capacity)
             && spec.accepts_labels(&facts.labels)
             && spec.runs_on(facts.architecture)
             && !view.is_outdated(facts);

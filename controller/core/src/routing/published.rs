@@ -109,7 +109,7 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
     let serving = stays.unwrap_or(declared.serving()).spec.as_ref();
     let lacks_port = stays.is_some_and(|old| declared.lacks_routed_port(old));
     let volumes: Vec<_> = volume_keys(serving).filter_map(|key| Some((view.newest_generation(&key)?, key))).collect();
-    (newest.kind == AppKind::Service).then(|| PublishedApp {
+    (newest.template.kind == AppKind::Service).then(|| PublishedApp {
         app: declared.id,
         name: newest.name.clone(),
         tenant: newest.tenant.clone(),
@@ -117,7 +117,7 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
             true => split_taken_routes(view, serving).0,
             false => declared.published_routes().to_vec(),
         },
-        ports: serving.ports.clone(),
+        ports: serving.template.network.ports.clone(),
         elastic: matches!(newest.scale, Scale::Auto(_)),
         asleep: newest.has_no_wake()
             && view.bounds(declared).is_some()
@@ -128,9 +128,9 @@ fn published_app(view: &ClusterView<'_>, declared: &App) -> Option<PublishedApp>
         allow: newest.allow.clone(),
         sticky: newest.traffic.sticky.clone(),
         logs: newest.observability.logs,
-        is_like_docker: serving.like_docker.is_some(),
+        is_like_docker: serving.template.like_docker.is_some(),
         refused_ports: crate::plan::docker::refused_ports(view, declared),
-        names: AppNames { all_ports: serving.names.all_ports, ..newest.names.clone() },
+        names: AppNames { all_ports: serving.template.network.all_ports, ..newest.names() },
         volume_generations: volumes
             .iter()
             .map(|((generation, _), key)| (split_key(key).1.to_owned(), *generation))

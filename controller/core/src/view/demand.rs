@@ -83,12 +83,12 @@ impl View<'_> {
                 }
                 ScalingPolicy::Cpu { target } => {
                     let wanted = scaling.wanted.saturating_sub(bounds.spare);
-                    let load = cpu_load(&status.counts, spec.resources.cpu, target, wanted);
-                    (ScalingSignal::Cpu, load.0, spec.resources.cpu.0 * u64::from(target.0) / 1_000)
+                    let load = cpu_load(&status.counts, spec.resources().cpu, target, wanted);
+                    (ScalingSignal::Cpu, load.0, spec.resources().cpu.0 * u64::from(target.0) / 1_000)
                 }
                 ScalingPolicy::Memory { target } => {
-                    let load = memory_load(&cluster, status, spec.resources.memory, target);
-                    let each = target_bytes(spec.resources.memory, target);
+                    let load = memory_load(&cluster, status, spec.resources().memory, target);
+                    let each = target_bytes(spec.resources().memory, target);
                     (ScalingSignal::Memory, thousandths(load.0) >> 20, thousandths(each.0) >> 20)
                 }
             };

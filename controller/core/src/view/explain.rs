@@ -228,7 +228,7 @@ impl View<'_> {
             one.is_stopping()
                 && one.reachability == Reachability::Reachable
                 && out_of_service(&view, one.node, spec).is_none()
-                && view.state.node(one.node).is_some_and(|node| spec.resources.fits(&node.facts.capacity))
+                && view.state.node(one.node).is_some_and(|node| spec.resources().fits(&node.facts.capacity))
                 && (one.app == app || !has_reached_max_per_node(&view, app, one.node, spec))
         });
         let oldest = stopping.min_by_key(|one| one.retirement.as_ref().map(|retirement| retirement.since))?;

@@ -51,9 +51,9 @@ fn obstacle_fact(view: &ClusterView<'_>, claim: Claim) -> Option<String> {
     let Claim { app, rank, is_trial, .. } = claim;
     let spec = placed_spec(view, app, view.model.apps.get(&app)?.revision_to_start(is_trial));
     let nodes = view.state.nodes().filter(|(node, status)| {
-        out_of_service(view, *node, &spec).is_none() && spec.resources.fits(&status.facts.capacity)
+        out_of_service(view, *node, &spec).is_none() && spec.resources().fits(&status.facts.capacity)
     });
-    let obstacles = Obstacles::on(view, nodes.map(|(node, _)| node), claim, spec.resources);
+    let obstacles = Obstacles::on(view, nodes.map(|(node, _)| node), claim, spec.resources());
     let holder = match obstacles.lowest_kept {
         _ if obstacles.fits => return None,
         _ if obstacles.fits_without_marks => {
@@ -74,7 +74,7 @@ fn obstacle_fact(view: &ClusterView<'_>, claim: Claim) -> Option<String> {
         }
         None => return None,
     };
-    Some(match spec.resources.fits(&obstacles.obtainable) {
+    Some(match spec.resources().fits(&obstacles.obtainable) {
         true => format!("the capacity that it may take is scattered over several nodes; the rest is held by {holder}"),
         false => format!("the capacity that it needs is held by {holder}"),
     })

@@ -53,7 +53,7 @@ impl<'a> View<'a> {
     /// Answers for apps with a pulled image, for those that scale to zero, and for those that some nodes cannot run.
     pub(super) fn explain_image(&self, declared: &App) -> Option<Answer> {
         let (spec, cluster) = (&declared.serving().spec, self.cluster()?);
-        let (digest, images) = (&spec.image_digest, &cluster.state.images);
+        let (digest, images) = (&spec.template.main.image_digest, &cluster.state.images);
         let kept: Vec<String> =
             prefetch::nodes_for(&cluster, declared).into_iter().map(|node| self.node_name(node).to_string()).collect();
         let lacking = lacking_architectures(&cluster, spec);
@@ -67,8 +67,8 @@ impl<'a> View<'a> {
             1..=MAX_LISTED_NODES => format!("ready on {}", holders.join(", ")),
             nodes => format!("ready on {}", count(nodes as u64, "node", "nodes")),
         };
-        let mut facts = vec![format!("{} is pinned to {digest}", spec.image)];
-        let others = spec.image_manifests.with_digest(digest).skip(1);
+        let mut facts = vec![format!("{} is pinned to {digest}", spec.template.main.image)];
+        let others = spec.template.main.image_manifests.with_digest(digest).skip(1);
         facts.extend(others.map(|(architecture, digest)| format!("{architecture} nodes run {digest}")));
         facts.extend(lacking);
         facts.extend((!kept.is_empty()).then(|| format!("kept on {} for cold starts", kept.join(" and "))));
@@ -81,5 +81,6 @@ impl<'a> View<'a> {
 
 fn lacking_architectures(cluster: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
     let lacking = Architecture::list(cluster.architectures().into_iter().filter(|one| !spec.runs_on(*one)));
-    (!lacking.is_empty()).then(|| format!("image {} lacks {lacking}, so no {lacking} node can run it", spec.image))
+    (!lacking.is_empty())
+        .then(|| format!("image {} lacks {lacking}, so no {lacking} node can run it", spec.template.main.image))
 }

@@ -87,7 +87,7 @@ impl View<'_> {
     fn unreachable_memory_target(&self, app: AppId) -> Option<Reason> {
         let spec = &self.model().apps.get(&app)?.current.spec;
         let Scale::Auto(bounds) = &spec.scale else { return None };
-        let declared = spec.resources.memory;
+        let declared = spec.resources().memory;
         let target = memory_target(bounds)?;
         let idle = idle_memory_above(self.app_status(app)?, target_bytes(declared, target))?;
         let percent = target.0 / 10;
@@ -102,7 +102,7 @@ impl View<'_> {
         let shares = status.replicas.values().map(|slot| state.replicas.at(*slot).observed.cpu_throttled);
         let high: Vec<Permille> = shares.filter(|share| *share >= HIGH_THROTTLING).collect();
         let percent = high.iter().max()?.0 / 10;
-        let limits = &self.model().apps.get(&app)?.serving().spec.limits;
+        let limits = &self.model().apps.get(&app)?.serving().spec.template.main.limits;
         let advice = if limits.cpu_limit.is_some() { "raise" } else { "raise `resources.cpu`, or set" };
         let replicas = count(high.len() as u64, "replica is", "replicas are");
         let text = format!(

@@ -14,7 +14,7 @@ impl View<'_> {
         let reserved = placed_resources(&cluster, declared.id, serving).memory;
         let answer = format!("{reserved} each: its replicas were measured to need up to {peak}");
         let fact = "that follows their use, because the app has no `resources.memory`".to_owned();
-        (reserved > serving.spec.resources.memory)
+        (reserved > serving.spec.resources().memory)
             .then(|| Answer::new("How much memory do new replicas reserve?", answer, vec![fact]))
     }
 }

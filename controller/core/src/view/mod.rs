@@ -135,7 +135,7 @@ impl<'a> View<'a> {
         let (mut cpu, mut memory, mut replicas) = (0_u128, 0_u128, 0_u128);
         for app in self.model().apps.values() {
             let count = u128::from(self.app_status(app.id).map_or(0, |status| status.counts.alive()));
-            let each = app.serving().spec.resources;
+            let each = app.serving().spec.resources();
             cpu += count * u128::from(each.cpu.0);
             memory += count * u128::from(each.memory.0);
             replicas += count;

@@ -170,7 +170,7 @@ impl<'a> View<'a> {
             generation: declared.generation,
             revision: declared.current.number,
             last_good: declared.last_good.as_ref().map(|good| good.number),
-            image: spec.image.clone(),
+            image: spec.template.main.image.clone(),
             wanted,
             bounds: self.bounds(declared).map(|bounds| (bounds.min, bounds.max)),
             bounds_source: self.bounds_source(id),

@@ -41,7 +41,7 @@ impl View<'_> {
         let (took, spec) = (status.start_time?, &self.model().apps.get(&id)?.current.spec);
         let held = hold_time(spec.traffic.hold, status, &self.core.config().limits);
         let holding =
-            if spec.ports.is_empty() { String::new() } else { format!("; requests are queued for up to {held}") };
+            if spec.ports().is_empty() { String::new() } else { format!("; requests are queued for up to {held}") };
         Some(format!("start: a replica is ready after {took}{holding}"))
     }
 

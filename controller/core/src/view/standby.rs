@@ -106,7 +106,7 @@ impl<'a> View<'a> {
             format!("the latest of {} took {time} until the answer began", count(row.wakes.max(1), "wake", "wakes"))
         });
         facts.extend(start.into_iter().chain(wake));
-        let declares = declared.serving().spec.resources.memory;
+        let declares = declared.serving().spec.resources().memory;
         let needs = placed_resources(&cluster, declared.id, declared.serving()).memory;
         if needs > declares {
             facts.push(format!("a replica needs {needs} after its start, and new ones are placed by that instead of the declared {declares}"));
@@ -178,7 +178,7 @@ impl<'a> View<'a> {
     fn suggest_standby(&self, declared: &App, status: &AppStatus) -> Option<Answer> {
         let spec = &declared.current.spec;
         let is_suited =
-            matches!(spec.scale, Scale::Auto(_)) && !spec.ports.is_empty() && status.standby.awaited_starts > 0;
+            matches!(spec.scale, Scale::Auto(_)) && !spec.ports().is_empty() && status.standby.awaited_starts > 0;
         let start = self.start_time(status).filter(|start| is_suited && *start >= SLOW_START)?;
         let starts = count(status.standby.awaited_starts, "start", "starts");
         let answer = format!(
@@ -202,7 +202,8 @@ fn long_start_fact(replica: &Replica) -> Option<String> {
 fn awaited_starts_fact(declared: &App, status: &AppStatus) -> Option<String> {
     let Scale::Auto(bounds) = &declared.current.spec.scale else { return None };
     let starts = count(Some(status.standby.awaited_starts).filter(|starts| *starts > 0)?, "start", "starts");
-    let may_grow = bounds.min + bounds.standby.replicas < bounds.max && !declared.current.spec.mounts.has_one_writer();
+    let may_grow = bounds.min + bounds.standby.replicas < bounds.max
+        && !declared.current.spec.template.main.mounts.has_one_writer();
     let advice = if may_grow { "a higher `policy.standby` covers larger bursts; " } else { "" };
     Some(format!(
         "requests have still waited for {starts}; {advice}`bellows events` shows whether standby replicas were missing"

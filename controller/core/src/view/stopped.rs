@@ -14,7 +14,7 @@ impl App {
         let spec = &self.current.spec;
         let name = with_tenant_flag(&spec.tenant, &spec.name);
         if self.runs.is_stopped {
-            let project = with_tenant_flag(&spec.tenant, spec.names.project.as_deref().unwrap_or("PROJECT"));
+            let project = with_tenant_flag(&spec.tenant, spec.template.project.as_deref().unwrap_or("PROJECT"));
             let text = format!("an operator has stopped it; `bellows project start {project}` starts it");
             return Some(Reason::new("stopped", text));
         }

@@ -68,5 +68,6 @@ fn spec_of<'a>(app: &'a App, replica: &Replica) -> &'a AppSpec {
 }
 
 fn cpu_limit(spec: &AppSpec) -> Option<CpuMilli> {
-    (!spec.limits.no_cpu_limit).then(|| spec.limits.cpu_limit.unwrap_or(spec.resources.cpu))
+    (!spec.template.main.limits.no_cpu_limit)
+        .then(|| spec.template.main.limits.cpu_limit.unwrap_or(spec.resources().cpu))
 }

@@ -19,7 +19,7 @@ const WANTED: u32 = 3;
 const CPU: u64 = 500;
 
 fn revision(image: &str) -> AppSpec {
-    AppSpec { image: image.to_owned(), ..app("web", WANTED) }
+    app("web", WANTED).with_image(image)
 }
 
 /// Its trial outlasts every test.
@@ -119,7 +119,7 @@ fn a_trial_replica_is_not_routed_when_its_revision_is_no_longer_kept() {
     let (_, node) = running(&cluster, "untried")[0];
     cluster.agents.get_mut(&node).expect("it joined").silent = true;
     for number in 0..12 {
-        cluster.request(apply(AppSpec { image: format!("later-{number}"), ..untried() }));
+        cluster.request(apply(untried().with_image(format!("later-{number}"))));
     }
     cluster.wake(node);
     run_without_routing_untried(&mut cluster, Millis(10_000), "twelve more revisions");

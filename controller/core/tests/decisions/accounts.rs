@@ -217,7 +217,7 @@ fn only_an_admin_can_give_a_route_on_a_shared_port_another_protocol_and_is_warne
     let admitted = cluster.core.preview(&admin, "", apply(spec.clone())).expect("an admin may");
     assert!(admitted.apps[0].notices.concat().contains("takes the shared port 8080"), "{admitted:?}");
     cluster.accept(apply(spec.clone()));
-    assert!(may(cluster, "ann", apply(AppSpec { image: "next".to_owned(), ..spec })));
+    assert!(may(cluster, "ann", apply(spec.with_image("next"))));
 }
 
 #[test]

@@ -15,7 +15,10 @@ use crate::support::pools::{PoolCluster, pool};
 fn web(replicas: u32, architectures: &[Architecture]) -> AppSpec {
     let manifests = architectures.iter().map(|one| (*one, format!("sha256:{one}"))).collect();
     let (image_digest, image_manifests) = ImageManifests::split(manifests);
-    AppSpec { image: "web:1".to_owned(), image_digest, image_manifests, ..app("web", replicas) }
+    app("web", replicas).with_image("web:1").with_template(|template| {
+        template.main.image_digest = image_digest;
+        template.main.image_manifests = image_manifests;
+    })
 }
 
 /// The node has room for four replicas.

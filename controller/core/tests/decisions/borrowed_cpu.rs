@@ -2,8 +2,8 @@
 
 use bellows_core::input::Request;
 use bellows_core::model::command::MetricUpdate;
+use bellows_types::Millis;
 use bellows_types::app::{MetricSource, MetricValue};
-use bellows_types::{AppSpec, Millis};
 
 use crate::jobs::exit;
 use crate::metrics::worker;
@@ -72,7 +72,7 @@ fn a_backlog_starts_one_worker_and_a_fixed_count_starts_none() {
 fn the_rollout_of_an_only_replica_borrows_what_that_replica_repays() {
     for (cpu, has_migration, is_rolled_out) in [(500, false, true), (500, true, true), (600, false, false)] {
         let mut cluster = fully_reserved();
-        let spec = AppSpec { image: "two".to_owned(), resources: resources(cpu, 128), ..app("web", 1) };
+        let spec = app("web", 1).with_image("two").with_resources(resources(cpu, 128));
         cluster.request(apply(if has_migration { migrating(spec) } else { spec }));
         cluster.run(Millis(2_000));
         if has_migration {

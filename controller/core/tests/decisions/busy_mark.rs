@@ -56,7 +56,7 @@ fn a_surplus_replica_ends_only_after_its_job_also_under_a_new_leader() {
 fn a_release_gives_it_the_whole_drain_deadline() {
     let (mut cluster, web) = working_after_a_request();
     let old = cluster.running(web)[0];
-    cluster.request(apply(AppSpec { image: "web:2".to_owned(), ..spec() }));
+    cluster.request(apply(spec().with_image("web:2")));
     cluster.run(DRAIN_DEADLINE);
     assert!(cluster.running(web).contains(&old));
     cluster.run(DRAIN_DEADLINE);

@@ -71,8 +71,6 @@ fn spec(number: u8, count: u32, image: u8, kind: u8) -> AppSpec {
     let by_cpu = || Scale::Auto(elastic(1, 6, Millis(3_000), vec![ScalingPolicy::Cpu { target: Permille(500) }]));
     let plain = app(&name(number), count);
     AppSpec {
-        image: format!("image:{image}"),
-        resources: resources(400, 128),
         scale: if kind == 5 { by_cpu() } else { plain.scale.clone() },
         stop_grace: Millis(1_000),
         drain_deadline: Millis(4_000),
@@ -82,13 +80,14 @@ fn spec(number: u8, count: u32, image: u8, kind: u8) -> AppSpec {
             _ => None,
         },
         max_per_node: (kind == 3).then_some(2),
-        on_disconnect: if kind == 4 {
-            DisconnectPolicy::StopAfter(Millis(5_000))
-        } else {
-            DisconnectPolicy::KeepRunning
-        },
         ..plain
     }
+    .with_image(format!("image:{image}"))
+    .with_resources(resources(400, 128))
+    .with_template(|template| {
+        template.on_disconnect =
+            if kind == 4 { DisconnectPolicy::StopAfter(Millis(5_000)) } else { DisconnectPolicy::KeepRunning }
+    })
 }
 
 fn name(app: u8) -> String {

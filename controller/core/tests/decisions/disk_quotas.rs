@@ -33,9 +33,9 @@ fn cluster_with(limit: u64) -> TestCluster {
 fn on_disk(name: &str, replicas: u32) -> AppSpec {
     let mut spec = app(name, replicas);
     spec.observability.logs.max_size = Some(size(5));
-    spec.limits.log = size(1);
-    spec.limits.scratch = size(9);
-    spec.limits.scratch_on_disk = true;
+    spec.template.main.limits.log = size(1);
+    spec.template.main.limits.scratch = size(9);
+    spec.template.main.limits.scratch_on_disk = true;
     spec
 }
 
@@ -84,9 +84,9 @@ fn each_limit_on_disk_counts() {
         (|spec| spec.scale = Scale::Fixed { replicas: 0 }, 15),
         (|spec| spec.observability.logs.access = true, 30),
         (|spec| spec.observability.logs.max_size = None, 148),
-        (|spec| spec.limits.scratch_on_disk = false, 7),
-        (|spec| spec.container.read_only = true, 7),
-        (|spec| (spec.limits.scratch, spec.limits.log) = (Bytes(0), Bytes(0)), 141),
+        (|spec| spec.template.main.limits.scratch_on_disk = false, 7),
+        (|spec| spec.template.main.options.read_only = true, 7),
+        (|spec| (spec.template.main.limits.scratch, spec.template.main.limits.log) = (Bytes(0), Bytes(0)), 141),
     ];
     for (edit, expected) in cases {
         let mut spec = on_disk("web", 2);
@@ -179,7 +179,7 @@ fn a_lowered_quota_stops_no_app_and_allows_what_does_not_raise_the_use() {
     assert_eq!(running_later(&mut cluster, "asleep"), 1);
     assert_eq!(cluster.running(cluster.app("awake")), before);
     cluster.accept(image("@default/web", "b", 50));
-    cluster.accept(apply(AppSpec { image: "newer".to_owned(), ..on_disk("fixed", 3) }));
+    cluster.accept(apply(on_disk("fixed", 3).with_image("newer")));
     assert_eq!(running_later(&mut cluster, "fixed"), 3);
     refuse(&mut cluster, image("@default/web", "c", 51));
     cluster.accept(scale("fixed", 2));
@@ -193,7 +193,7 @@ fn a_smaller_layer_frees_the_quota_once_it_is_rolled_out() {
     cluster.run(Millis(20_000));
     let smaller = |replicas| {
         let mut spec = on_disk("web", replicas);
-        spec.limits.scratch = size(1);
+        spec.template.main.limits.scratch = size(1);
         apply(spec)
     };
     assert!(refuse(&mut cluster, smaller(10)).contains("until the smaller `resources` of app web are rolled out"));

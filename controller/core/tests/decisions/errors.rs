@@ -18,7 +18,7 @@ mod first_success;
 const NODE: NodeId = NodeId(1);
 
 fn web(image: &str) -> AppSpec {
-    AppSpec { image: image.to_owned(), ..app("web", 4) }
+    app("web", 4).with_image(image)
 }
 
 fn with_steps(mut spec: AppSpec, steps: &[(u32, Option<u64>)]) -> AppSpec {
@@ -31,7 +31,7 @@ fn with_steps(mut spec: AppSpec, steps: &[(u32, Option<u64>)]) -> AppSpec {
 fn release(next: AppSpec) -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());
     cluster.join("n1", resources(8_000, 8_192), Default::default());
-    cluster.accept(apply(AppSpec { image: "old".to_owned(), ..next.clone() }));
+    cluster.accept(apply(next.clone().with_image("old")));
     cluster.run(Millis(1_000));
     cluster.hold(NODE, cluster.app("web"), 0, 0);
     serve(&mut cluster, 8, "none");
@@ -228,7 +228,7 @@ fn a_recreated_revision_with_errors_is_the_one_to_return_to() {
     spec.release.recreates = true;
     let mut cluster = release(spec.clone());
     serve(&mut cluster, 20, "new");
-    cluster.accept(apply(AppSpec { image: "third".to_owned(), resources: resources(9_000, 128), ..spec }));
+    cluster.accept(apply(spec.with_image("third").with_resources(resources(9_000, 128))));
     cluster.run(Millis(12_000));
     assert_eq!(counts(&cluster), [0, 4]);
 }

@@ -143,7 +143,7 @@ fn replicas_that_were_lost_one_after_the_other_are_all_tried() {
     let mut cluster = cluster(2, 0);
     let small = cluster.join("n3", resources(1, 1), BTreeMap::new());
     let mut spec = app("web", 2);
-    (spec.resources, spec.traffic.routes) = (resources(40_000, 128), vec![route("web.example")]);
+    (spec.template.main.resources, spec.traffic.routes) = (resources(40_000, 128), vec![route("web.example")]);
     cluster.request(apply(spec));
     cluster.run(Millis(5_000));
     for (lost, routed) in [(FIRST, vec![NodeId(2)]), (NodeId(2), vec![FIRST, NodeId(2)])] {

@@ -104,17 +104,17 @@ fn moves_beside_waiting_app(cpu_of_waiting_app: u64) -> usize {
     cluster.run(Millis(1_000));
     cluster.request(Request::SetRebalancing(false));
     let spread = spread("node", 1, WhenFull::Relax);
-    cluster.request(apply(AppSpec { resources: sized(100), spread, ..app("web", 2) }));
+    cluster.request(apply(AppSpec { spread, ..app("web", 2) }.with_resources(sized(100))));
     cluster.run(Millis(3_000));
 
     let large = cluster.join("large", sized(3_500), Default::default());
-    cluster.request(apply(AppSpec { resources: sized(1_000), ..spec("shop", |_| {}) }));
+    cluster.request(apply(spec("shop", |_| {}).with_resources(sized(1_000))));
     let shop = cluster.app("shop");
     cluster.hold(NODE, shop, 4, 4);
     cluster.run(Millis(3_000));
     cluster.set_in_flight(1, |replica| replica.report.app == shop);
 
-    cluster.request(apply(AppSpec { resources: sized(cpu_of_waiting_app), ..spec("blog", |_| {}) }));
+    cluster.request(apply(spec("blog", |_| {}).with_resources(sized(cpu_of_waiting_app))));
     let blog = cluster.app("blog");
     cluster.hold(NODE, blog, 3, 3);
     cluster.run(Millis(3_000));

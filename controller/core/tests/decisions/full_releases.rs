@@ -36,7 +36,7 @@ fn fill(cluster: &mut TestCluster, priority: i32) {
 }
 
 fn web(image: &str, replicas: u32) -> AppSpec {
-    AppSpec { image: image.to_owned(), ..app("web", replicas) }
+    app("web", replicas).with_image(image)
 }
 
 fn running(cluster: &TestCluster, image: &str) -> usize {
@@ -78,7 +78,7 @@ fn an_app_with_a_volume_preempts_only_for_the_room_by_which_it_grows() {
     apply_with_new_volume(&mut cluster, db("one"));
     fill(&mut cluster, -1);
     let others = cluster.running(cluster.app("waiting"));
-    cluster.request(apply(AppSpec { resources: resources(1_000, 128), ..db("two") }));
+    cluster.request(apply(db("two").with_resources(resources(1_000, 128))));
     for _ in 0..30 {
         cluster.run(Millis(500));
         assert!(cluster.running(cluster.app("waiting")).iter().all(|replica| others.contains(replica)));
@@ -182,11 +182,11 @@ fn the_room_of_a_failed_trial_returns_to_the_revision_that_works() {
 
 #[test]
 fn an_app_that_wants_more_than_fits_is_released() {
-    for ports in [app("web", 0).ports, Vec::new()] {
+    for ports in [app("web", 0).template.network.ports, Vec::new()] {
         let mut cluster = cluster();
-        cluster.request(apply(AppSpec { ports: ports.clone(), ..web("good", 9) }));
+        cluster.request(apply(web("good", 9).with_ports(ports.clone())));
         cluster.run(Millis(8_000));
-        cluster.request(apply(AppSpec { ports, ..web("new", 9) }));
+        cluster.request(apply(web("new", 9).with_ports(ports)));
         for _ in 0..90 {
             cluster.run(Millis(1_000));
             assert!(running(&cluster, "good") + running(&cluster, "new") >= 5);
@@ -198,7 +198,7 @@ fn an_app_that_wants_more_than_fits_is_released() {
 #[test]
 fn a_release_corrects_a_revision_that_no_longer_fits_anywhere() {
     let mut cluster = cluster();
-    cluster.request(apply(AppSpec { resources: resources(2_500, 128), ..web("good", 1) }));
+    cluster.request(apply(web("good", 1).with_resources(resources(2_500, 128))));
     cluster.run(Millis(8_000));
     cluster.request(scale("web", 0));
     cluster.run(Millis(8_000));
@@ -231,7 +231,7 @@ fn a_trial_takes_the_place_of_a_replica_that_is_not_ready() {
 fn an_app_keeps_the_room_of_its_last_replica_while_that_crashes() {
     let declarations: [fn(&mut TestCluster); 2] = [
         |cluster| apply_with_new_volume(cluster, db("one")),
-        |cluster| drop(cluster.request(apply(AppSpec { image: "one".to_owned(), ..app("db", 1) }))),
+        |cluster| drop(cluster.request(apply(app("db", 1).with_image("one")))),
     ];
     for declare in declarations {
         let mut cluster = cluster();
@@ -275,8 +275,8 @@ fn an_app_starts_again_where_it_was_when_its_move_is_cancelled() {
     let mut cluster = cluster();
     apply_with_new_volume(&mut cluster, db("one"));
     let target = cluster.join("n2", resources(400, 8_192), Default::default());
-    cluster.request(apply(AppSpec { resources: resources(400, 128), ..db("one") }));
-    cluster.request(apply(AppSpec { resources: resources(450, 128), ..app("waiting", 10) }));
+    cluster.request(apply(db("one").with_resources(resources(400, 128))));
+    cluster.request(apply(app("waiting", 10).with_resources(resources(450, 128))));
     cluster.run(Millis(8_000));
     set_file(&mut cluster, target, None);
     let outcome = cluster.request(Request::MoveVolume { key: "default/data".to_owned(), node: None });
@@ -307,7 +307,7 @@ fn a_running_app_is_not_stopped_for_older_data_on_a_full_node() {
 fn an_app_with_a_volume_can_return_to_a_larger_revision() {
     for (disturb, works) in MEANWHILE.into_iter().flat_map(|one| [(one, false), (one, true)]) {
         let mut cluster = cluster();
-        apply_with_new_volume(&mut cluster, AppSpec { resources: resources(1_500, 128), ..db("one") });
+        apply_with_new_volume(&mut cluster, db("one").with_resources(resources(1_500, 128)));
         fill(&mut cluster, 0);
         cluster.agents.entry(NODE).or_default().crashes = (!works).then(|| (digest("two"), Millis(2_000)));
         cluster.request(apply(AppSpec { rollback_after: Some(Millis(20_000)), ..db("two") }));
@@ -323,7 +323,7 @@ fn an_app_with_a_volume_can_return_to_a_larger_revision() {
 fn an_idle_app_with_a_volume_does_not_take_back_the_room_that_it_has_yielded() {
     let mut cluster = cluster();
     let scaling = worker(MetricSource::Pushed { max_age: Millis(600_000) }, None).scale;
-    let mut spec = AppSpec { scale: scaling, resources: resources(3_000, 128), ..shared_db("one") };
+    let mut spec = AppSpec { scale: scaling, ..shared_db("one") }.with_resources(resources(3_000, 128));
     spec.traffic.routes.push(route("db.example"));
     apply_with_new_volume(&mut cluster, spec);
     let (tenant, name) = ("default".to_owned(), "backlog".to_owned());
@@ -401,8 +401,8 @@ fn an_app_starts_in_its_own_room_while_an_equal_waits_for_a_preempted_worker() {
         let mut cluster = cluster();
         apply_with_new_volume(&mut cluster, db("one"));
         cluster.request(apply(web("good", 2)));
-        let job = AppSpec { ports: Vec::new(), drain_deadline: Millis(600_000), ..app("job", 1) };
-        cluster.request(apply(AppSpec { priority: -1, resources: resources(1_500, 128), ..job }));
+        let job = AppSpec { drain_deadline: Millis(600_000), ..app("job", 1) }.with_ports(Vec::new());
+        cluster.request(apply(AppSpec { priority: -1, ..job }.with_resources(resources(1_500, 128))));
         cluster.agents.entry(NODE).or_default().stop_takes = Millis(300_000);
         fill(&mut cluster, 0);
         cluster.agents.entry(NODE).or_default().stop_takes = Millis(2_000);

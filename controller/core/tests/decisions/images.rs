@@ -19,7 +19,7 @@ fn cluster(holder: NodeId) -> TestCluster {
     for number in 1..=NODES {
         let node = cluster.join(&format!("n{number}"), resources(64_000, 64_000), BTreeMap::new());
         cluster.run(Millis(100));
-        let ready = (node == holder).then(|| app("web", 1).image_digest).into_iter().collect();
+        let ready = (node == holder).then(|| app("web", 1).template.main.image_digest).into_iter().collect();
         let session = cluster.agents[&node].session.expect("connected");
         cluster.step(Input::Images { node, session, report: ImageReport { ready, ..ImageReport::default() } });
     }
@@ -62,7 +62,8 @@ fn two_nodes_in_service_keep_the_image_of_a_sleeping_app() {
             cluster.kept_images.iter().filter(|(_, images)| !images.is_empty()).map(|(node, _)| *node).collect();
         // Only these may receive the registry's password.
         assert!((1..=NODES).map(NodeId).all(|node| {
-            cluster.core.view().image_users_on(node, &spec.image_digest).is_empty() != nodes.contains(&node)
+            cluster.core.view().image_users_on(node, &spec.template.main.image_digest).is_empty()
+                != nodes.contains(&node)
         }));
         (nodes.len(), nodes.contains(&holder))
     };

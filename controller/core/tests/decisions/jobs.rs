@@ -5,7 +5,7 @@ use bellows_core::input::{ExitStatus, Request, RunRequest};
 use bellows_core::model::command::{Outcome, Refusal};
 use bellows_core::model::runs::{RunOutcome, RunRecord};
 use bellows_core::view::settled::Settled;
-use bellows_types::app::{AppKind, JobSchedule, JobSpec, Overlap, RunLimits};
+use bellows_types::app::{JobSchedule, JobSpec, Overlap, RunLimits};
 use bellows_types::reason::EXITED;
 use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
 
@@ -25,13 +25,13 @@ pub fn two_nodes() -> TestCluster {
 }
 
 pub fn job(retries: u32, deadline: Option<Millis>) -> AppSpec {
-    let kind = AppKind::Job(JobSpec { limits: RunLimits { retries, deadline }, schedule: None });
-    AppSpec { kind, ports: Vec::new(), ..app("job", 0) }
+    let rules = JobSpec { limits: RunLimits { retries, deadline }, schedule: None };
+    app("job", 0).with_ports(Vec::new()).with_job(rules)
 }
 
 fn scheduled(cron: &str, overlap: Overlap, skips_missed: bool) -> AppSpec {
     let schedule = Some(JobSchedule { cron: cron.to_owned(), time_zone: "UTC".to_owned(), overlap, skips_missed });
-    AppSpec { kind: AppKind::Job(JobSpec { schedule, ..JobSpec::default() }), ..job(0, None) }
+    job(0, None).with_job(JobSpec { schedule, ..JobSpec::default() })
 }
 
 /// The request must be accepted.
@@ -92,7 +92,7 @@ fn a_job_runs_once_for_each_program() {
     cluster.elect_leader();
     cluster.run(MINUTE);
     assert_eq!((settled(&cluster, "job"), attempts(&cluster)), (Settled::Yes, vec![]));
-    send(&mut cluster, apply(AppSpec { args: vec!["2".to_owned()], ..job(3, None) }));
+    send(&mut cluster, apply(job(3, None).with_template(|template| template.main.args = vec!["2".to_owned()])));
     exit(&mut cluster, 0);
     assert_eq!(ended(&cluster, "job").len(), 2);
     cluster.assert_replay();
@@ -180,7 +180,7 @@ fn missed_times_give_at_most_one_run() {
 fn a_key_names_one_command_also_after_a_release() {
     let mut cluster = started(app("web", 1));
     let first = cluster.request_with_key("key", run_request("web", &["migrate"]));
-    send(&mut cluster, apply(AppSpec { image: "newer".to_owned(), ..app("web", 1) }));
+    send(&mut cluster, apply(app("web", 1).with_image("newer")));
     let changes: [fn(&mut RunRequest); 4] = [
         |run| run.command = vec!["other".to_owned()],
         |run| run.env = [("A".to_owned(), "1".to_owned())].into(),
@@ -223,7 +223,7 @@ fn a_run_waits_for_room_without_using_its_deadline() {
 
 #[test]
 fn a_correction_replaces_a_run_that_fits_nowhere() {
-    let mut cluster = started(AppSpec { resources: resources(100_000, 128), ..job(0, None) });
+    let mut cluster = started(job(0, None).with_resources(resources(100_000, 128)));
     send(&mut cluster, apply(job(0, None)));
     exit(&mut cluster, 0);
     assert_eq!(settled(&cluster, "job"), Settled::Yes);
@@ -232,7 +232,7 @@ fn a_correction_replaces_a_run_that_fits_nowhere() {
 fn apply_backup_after_job(version: &str, overlap: Overlap) -> Request {
     let backup = AppSpec { name: "backup".to_owned(), ..scheduled("* * * * *", overlap, false) };
     let specs = [job(0, None), crate::release_rules::after("job", backup)];
-    Request::apply(specs.map(|spec| AppSpec { image: version.to_owned(), ..spec }))
+    Request::apply(specs.map(|spec| spec.with_image(version)))
 }
 
 #[test]

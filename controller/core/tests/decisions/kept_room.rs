@@ -103,7 +103,7 @@ fn agents_know_the_room_that_a_move_needs() {
         }
         let Some(Outcome::Operation { id }) = move_volume(&mut cluster) else { panic!("the move was refused") };
         cluster.run(Millis(100));
-        let expected = [AppBooking { app: cluster.app("db"), total: db("one").resources, sources: Vec::new() }];
+        let expected = [AppBooking { app: cluster.app("db"), total: db("one").resources(), sources: Vec::new() }];
         assert_eq!(cluster.agents[&target].facts.bookings, expected);
         cluster.agents.entry(target).or_default().facts.bookings.clear();
         cluster.elect_leader();
@@ -130,12 +130,13 @@ fn a_move_needs_room_for_all_replicas() {
 #[test]
 fn a_new_volume_is_not_put_into_the_room_that_a_move_needs() {
     let mut cluster = cluster();
-    apply_with_new_volume(&mut cluster, AppSpec { resources: resources(2_000, 128), ..db("one") });
+    apply_with_new_volume(&mut cluster, db("one").with_resources(resources(2_000, 128)));
     cluster.run(Millis(8_000));
     add_target(&mut cluster, 2_000);
     assert!(matches!(move_volume(&mut cluster), Some(Outcome::Operation { .. })));
     let mut other = AppSpec { name: "other".to_owned(), ..db("one") };
-    other.mounts.volumes[0].name = "other".to_owned();
+    other.template.main.mounts.volumes[0].name = "other".to_owned();
+    other.volume_sizes = [("other".to_owned(), other.volume_size("data"))].into();
     let outcome = cluster.request(apply(other));
     assert!(format!("{outcome:?}").contains("n2 has too little free CPU or memory"), "{outcome:?}");
     assert!(format!("{outcome:?}").contains("reserved for other apps (see `bellows explain n2`)"), "{outcome:?}");
@@ -146,7 +147,7 @@ fn a_new_volume_is_not_put_into_the_room_that_a_move_needs() {
 #[test]
 fn the_room_that_rebalancing_frees_for_a_volume_goes_to_its_app() {
     let mut cluster = cluster();
-    apply_with_new_volume(&mut cluster, AppSpec { resources: resources(1_500, 128), ..db("one") });
+    apply_with_new_volume(&mut cluster, db("one").with_resources(resources(1_500, 128)));
     for request in [scale("db", 0), apply(app("web", 4)), apply(waiting()), scale("db", 1)] {
         cluster.request(request);
         cluster.run(Millis(8_000));
@@ -160,7 +161,7 @@ fn the_room_that_rebalancing_frees_for_a_volume_goes_to_its_app() {
 #[test]
 fn nothing_moves_for_a_volume_unless_all_that_must_leave_have_a_place() {
     let mut cluster = cluster();
-    apply_with_new_volume(&mut cluster, AppSpec { resources: resources(1_500, 128), ..db("one") });
+    apply_with_new_volume(&mut cluster, db("one").with_resources(resources(1_500, 128)));
     for request in [scale("db", 0), apply(app("web", 4)), scale("db", 1)] {
         cluster.request(request);
         cluster.run(Millis(8_000));
@@ -176,7 +177,7 @@ fn nothing_moves_for_a_volume_unless_all_that_must_leave_have_a_place() {
 #[test]
 fn a_move_needs_room_for_a_rollback() {
     let mut cluster = cluster();
-    apply_with_new_volume(&mut cluster, AppSpec { resources: resources(2_000, 128), ..db("one") });
+    apply_with_new_volume(&mut cluster, db("one").with_resources(resources(2_000, 128)));
     cluster.run(Millis(8_000));
     add_target(&mut cluster, 1_000);
     cluster.request(apply(db("two")));
@@ -190,7 +191,7 @@ fn a_move_needs_room_for_a_rollback() {
 fn no_room_is_kept_on_a_node_that_the_app_may_no_longer_use() {
     let mut cluster = cluster();
     cluster.agents.entry(HOME).or_default().crashes = Some((digest("bad"), Millis(300)));
-    cluster.request(apply(AppSpec { image: "bad".to_owned(), ..app("db", 1) }));
+    cluster.request(apply(app("db", 1).with_image("bad")));
     cluster.request(apply(waiting()));
     cluster.run(Millis(10_000));
     assert_eq!(count(&cluster, "waiting"), 3);
@@ -205,12 +206,12 @@ fn no_room_is_kept_on_a_node_that_the_app_may_no_longer_use() {
 fn an_app_does_not_grow_into_the_room_that_is_kept_for_an_equal() {
     let mut cluster = cluster();
     cluster.agents.entry(HOME).or_default().crashes = Some((digest("bad"), Millis(300)));
-    cluster.request(apply(AppSpec { resources: resources(1_500, 128), ..app("db", 1) }));
-    cluster.request(apply(AppSpec { image: "bad".to_owned(), ..app("web", 1) }));
+    cluster.request(apply(app("db", 1).with_resources(resources(1_500, 128))));
+    cluster.request(apply(app("web", 1).with_image("bad")));
     cluster.run(Millis(8_000));
     crash(&mut cluster, "db", 1);
     cluster.run(Millis(100));
-    cluster.request(apply(AppSpec { resources: resources(1_000, 128), ..app("web", 1) }));
+    cluster.request(apply(app("web", 1).with_resources(resources(1_000, 128))));
     cluster.run(Millis(60_000));
     assert_eq!((count(&cluster, "db"), count(&cluster, "web")), (1, 0));
 }
@@ -223,7 +224,7 @@ fn the_agent_knows_before_a_replica_with_a_volume_ends_that_it_is_replaced() {
     cluster.run(Millis(8_000));
     cluster.request(apply(db("two")));
     let sources = cluster.running(cluster.app("db"));
-    let expected = [AppBooking { app: cluster.app("db"), total: db("one").resources, sources }];
+    let expected = [AppBooking { app: cluster.app("db"), total: db("one").resources(), sources }];
     for _ in 0..8 {
         cluster.run(Millis(500));
         assert_eq!(cluster.agents[&HOME].facts.bookings, expected);

@@ -39,7 +39,7 @@ fn with_one_slow_victim(is_wake: bool, is_victim_a_worker: bool) -> (TestCluster
     cluster.run(Millis(10_000));
     cluster.agents.entry(NODE).or_default().stop_takes = Millis(20_000);
     let large = if is_wake { spec("large", |bounds| bounds.max = 1) } else { app("large", 1) };
-    cluster.request(apply(AppSpec { resources: sized(2_000), ..large }));
+    cluster.request(apply(large.with_resources(sized(2_000))));
     let [large, slow] = ["large", "idle-0"].map(|name| cluster.app(name));
     cluster.hold(NODE, large, is_wake.into(), is_wake.into());
     cluster.run(Millis(1_000));
@@ -96,7 +96,7 @@ fn small_wakes_and_a_large_one_get_their_room_in_turn() {
         let idle = declare(&mut cluster, &format!("idle-{number}"), |_| ());
         assert!(is_served(&mut cluster, idle));
     }
-    cluster.request(apply(AppSpec { resources: sized(1_500), ..spec("large", |bounds| bounds.max = 1) }));
+    cluster.request(apply(spec("large", |bounds| bounds.max = 1).with_resources(sized(1_500))));
     let large = cluster.app("large");
     let small =
         [0, 1, 2, 3, 4, 5].map(|number| declare(&mut cluster, &format!("small-{number}"), |bounds| bounds.max = 1));
@@ -149,7 +149,7 @@ fn a_small_wake_prefers_an_idle_replica_on_a_node_where_no_larger_one_waits() {
         cluster.run(Millis(6_000));
     }
     cluster.agents.entry(NODE).or_default().stop_takes = Millis(40_000);
-    cluster.request(apply(AppSpec { resources: sized(1_000), ..spec("large", |_| ()) }));
+    cluster.request(apply(spec("large", |_| ()).with_resources(sized(1_000))));
     cluster.hold(NODE, cluster.app("large"), 1, 1);
     cluster.run(Millis(1_000));
     let small = declare(&mut cluster, "small", |_| ());
@@ -161,16 +161,16 @@ fn a_later_app_gets_an_idle_replica_that_a_delayed_claim_does_not_need() {
     for (large_cpu, later_cpu) in [(1_500, 500), (1_200, 600)] {
         let mut cluster = cluster_with_room_for(4);
         let spare = worker(MetricSource::Pushed { max_age: Millis(600_000) }, None);
-        cluster.request(apply(with_long_grace(AppSpec { resources: sized(1_000), ..spare })));
+        cluster.request(apply(with_long_grace(spare.with_resources(sized(1_000)))));
         [1, 0].into_iter().for_each(|jobs| set_backlog(&mut cluster, "worker", jobs));
         let idle = declare(&mut cluster, "idle", |_| ());
         assert!(is_served(&mut cluster, idle));
         cluster.run(Millis(10_000));
         cluster.agents.entry(NODE).or_default().stop_takes = Millis(30_000);
-        cluster.request(apply(AppSpec { resources: sized(large_cpu), ..app("large", 1) }));
+        cluster.request(apply(app("large", 1).with_resources(sized(large_cpu))));
         cluster.run(Millis(8_000));
         cluster.agents.entry(NODE).or_default().stop_takes = Millis(0);
-        cluster.request(apply(AppSpec { resources: sized(later_cpu), ..app("later", 1) }));
+        cluster.request(apply(app("later", 1).with_resources(sized(later_cpu))));
         let apps = ["large", "later"].map(|name| cluster.app(name));
         cluster.run(Millis(2_000));
         assert_eq!(counts(&cluster, apps), [0, 1]);

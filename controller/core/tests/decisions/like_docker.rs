@@ -6,6 +6,7 @@ use bellows_core::Config;
 use bellows_core::input::{AppRequest, DataFolder, ExitStatus, ImageFacts, Request};
 use bellows_core::model::command::{Outcome, Refusal};
 use bellows_core::view::settled::Settled;
+use bellows_types::Bytes;
 use bellows_types::app::mounts::VolumeMount;
 use bellows_types::app::{AppSpec, DockerHealth, DockerState, Port, Protocol};
 use bellows_types::reason::EXITED;
@@ -23,11 +24,11 @@ fn cluster() -> (TestCluster, NodeId) {
 }
 
 fn service(name: &str) -> AppSpec {
-    AppSpec { like_docker: Some(Box::default()), ..app(name, 1) }
+    app(name, 1).with_template(|template| template.like_docker = Some(Box::default()))
 }
 
 fn changed(spec: AppSpec) -> AppSpec {
-    AppSpec { args: vec!["other".to_owned()], ..spec }
+    spec.with_template(|template| template.main.args = vec!["other".to_owned()])
 }
 
 fn deploy(cluster: &mut TestCluster, request: Request) {
@@ -69,9 +70,8 @@ fn report(cluster: &mut TestCluster, node: NodeId, name: &str, ports: &[u16], he
 /// The image has a health check, and keeps data in /data.
 fn with_image(spec: AppSpec, is_empty: bool) -> Request {
     let path = "/data".to_owned();
-    let volume =
-        VolumeMount { name: "db--data".to_owned(), path: path.clone(), size_bytes: 1 << 30, ..VolumeMount::default() };
-    let folders = vec![DataFolder { path, volume: Some(volume), is_empty }];
+    let volume = VolumeMount { name: "db--data".to_owned(), path: path.clone(), ..VolumeMount::default() };
+    let folders = vec![DataFolder { path, volume: Some((volume, Bytes(1 << 30))), is_empty }];
     let image = ImageFacts { check: vec!["ping".to_owned()], folders, ..ImageFacts::default() };
     let apps = vec![AppRequest { image, ..spec.into() }];
     Request::Apply { apps, unfit_secrets: Default::default(), certificates: Default::default(), prune_except: None }
@@ -168,7 +168,8 @@ fn only_a_dependent_that_asks_for_health_waits_for_it() {
     let [mut patient, mut eager] = ["patient", "eager"].map(service);
     patient.release.depends_on = vec!["db".to_owned()];
     eager.release.depends_on = vec!["db".to_owned()];
-    eager.like_docker.get_or_insert_default().only_started = vec!["db".to_owned()];
+    eager.template.like_docker.get_or_insert_default();
+    eager.release.only_started = vec!["db".to_owned()];
     deploy(&mut cluster, Request::apply([patient, eager]));
     assert_eq!([running(&cluster, "patient"), running(&cluster, "eager")], [0, 1]);
     report(&mut cluster, node, "db", &[], Some(DockerHealth::Healthy));
@@ -178,8 +179,13 @@ fn only_a_dependent_that_asks_for_health_waits_for_it() {
 #[test]
 fn a_port_is_refused_until_it_has_been_open_and_a_successor_must_open_it() {
     let (mut cluster, node) = cluster();
-    let port = |port| Port { port, name: format!("p{port}"), protocol: Protocol::Tcp, ..app("db", 1).ports.remove(0) };
-    let db = AppSpec { ports: vec![port(4_369), port(5_672)], ..service("db") };
+    let port = |port| Port {
+        port,
+        name: format!("p{port}"),
+        protocol: Protocol::Tcp,
+        ..app("db", 1).template.network.ports.remove(0)
+    };
+    let db = service("db").with_ports(vec![port(4_369), port(5_672)]);
     deploy(&mut cluster, apply(db.clone()));
     let refused = |cluster: &TestCluster| cluster.agents[&node].published[&cluster.app("db")].refused_ports.clone();
     assert_eq!(refused(&cluster), [0]);
@@ -219,12 +225,10 @@ fn a_deployed_service_gets_the_rules_and_its_volume_only_with_a_change_that_lose
     );
 
     let mut named = service("db");
-    named.mounts.volumes.push(VolumeMount {
-        name: "own".to_owned(),
-        path: "/data".to_owned(),
-        size_bytes: 1 << 30,
-        ..VolumeMount::default()
-    });
+    named.add_volume(
+        VolumeMount { name: "own".to_owned(), path: "/data".to_owned(), ..VolumeMount::default() },
+        Bytes(1 << 30),
+    );
     let refused = cluster.request(with_image(named, false));
     assert!(
         matches!(&refused, Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains("fill own db:/data")),
@@ -233,8 +237,8 @@ fn a_deployed_service_gets_the_rules_and_its_volume_only_with_a_change_that_lose
 
     cluster.accept(with_image(changed(service("db")), true));
     let after = stored(&cluster, "db");
-    assert_eq!(after.mounts.volumes[0].path, "/data");
-    assert_eq!(after.health.readiness.expect("the image's check").initial_delay, Millis(30_000));
+    assert_eq!(after.volumes()[0].path, "/data");
+    assert_eq!(after.template.main.health.readiness.expect("the image's check").initial_delay, Millis(30_000));
     let again = cluster.request(with_image(changed(service("db")), false));
     assert!(matches!(again, Some(Outcome::App { changed: false, .. })), "{again:?}");
 }
@@ -243,8 +247,8 @@ fn a_deployed_service_gets_the_rules_and_its_volume_only_with_a_change_that_lose
 fn a_node_takes_more_than_ten_services_for_each_core() {
     let (mut cluster, _) = cluster();
     let without_cpu = |number| {
-        let mut spec = AppSpec { resources: resources(100, 16), ..service(&format!("s{number}")) };
-        spec.limits.no_cpu_limit = true;
+        let mut spec = service(&format!("s{number}")).with_resources(resources(100, 16));
+        spec.template.main.limits.no_cpu_limit = true;
         spec
     };
     deploy(&mut cluster, Request::apply((0..60).map(without_cpu)));
@@ -255,14 +259,9 @@ fn a_node_takes_more_than_ten_services_for_each_core() {
 fn a_service_does_not_start_empty_beside_its_data_under_a_similar_name() {
     let with_volume = |name: &str| {
         let mut spec = service("db");
-        spec.names.project = Some("shop".to_owned());
-        let volume = VolumeMount {
-            name: name.to_owned(),
-            path: "/data".to_owned(),
-            size_bytes: 1 << 30,
-            ..VolumeMount::default()
-        };
-        spec.mounts.volumes.push(volume);
+        spec.template.project = Some("shop".to_owned());
+        let volume = VolumeMount { name: name.to_owned(), path: "/data".to_owned(), ..VolumeMount::default() };
+        spec.add_volume(volume, Bytes(1 << 30));
         apply(spec)
     };
     let (mut cluster, _) = cluster();

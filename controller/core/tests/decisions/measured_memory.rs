@@ -15,9 +15,9 @@ const NODE: NodeId = NodeId(1);
 
 /// Returns an app as the shortest file declares it.
 pub fn undeclared(name: &str, replicas: u32) -> AppSpec {
-    let mut spec = AppSpec { resources: resources(100, 64), ..app(name, replicas) };
-    spec.limits.memory_limit = Some(Bytes(2 << 30));
-    spec.limits.measures_memory = true;
+    let mut spec = app(name, replicas).with_resources(resources(100, 64));
+    spec.template.main.limits.memory_limit = Some(Bytes(2 << 30));
+    spec.measures_memory = true;
     spec
 }
 
@@ -55,7 +55,7 @@ pub fn reserved(cluster: &TestCluster, name: &str) -> Vec<u64> {
 }
 
 fn release(cluster: &mut TestCluster, spec: AppSpec) {
-    cluster.accept(apply(AppSpec { image: "next".to_owned(), ..spec }));
+    cluster.accept(apply(spec.with_image("next")));
 }
 
 #[track_caller]
@@ -87,7 +87,7 @@ fn a_reservation_rises_at_once_falls_slowly_and_restarts_nothing() {
 fn cache_and_declared_apps_are_left_out() {
     let mut cluster = with_nodes(&[2_000]);
     let mut declared = undeclared("declared", 1);
-    declared.limits.measures_memory = false;
+    declared.measures_memory = false;
     start_using(&mut cluster, declared, 400);
     assert_eq!(reserved(&cluster, "declared"), [64]);
 
@@ -139,26 +139,28 @@ fn one_large_replica_does_not_count_for_all() {
 #[test]
 fn growth_evicts_nothing_and_gets_freed_capacity() {
     let mut cluster = with_nodes(&[1_000]);
-    cluster.accept(apply(AppSpec { priority: -1, resources: resources(100, 600), ..app("low", 1) }));
+    cluster.accept(apply(AppSpec { priority: -1, ..app("low", 1) }.with_resources(resources(100, 600))));
     start_using(&mut cluster, undeclared("web", 1), 700);
     cluster.run(Millis(30_000));
     assert_eq!([reserved(&cluster, "web"), reserved(&cluster, "low")], [[400], [600]]);
 
     cluster.accept(remove("low"));
     cluster.run(Millis(2_000));
-    cluster.accept(apply(AppSpec { priority: -2, resources: resources(100, 500), ..app("waiting", 1) }));
+    cluster.accept(apply(AppSpec { priority: -2, ..app("waiting", 1) }.with_resources(resources(100, 500))));
     cluster.run(Millis(30_000));
     assert_eq!([reserved(&cluster, "web"), reserved(&cluster, "waiting")], [vec![808], vec![]]);
 }
 
 #[test]
 fn a_measurement_never_blocks_a_successor_on_its_node() {
-    for (replicas, volumes) in [(1, vec![]), (2, vec![]), (1, db("").mounts.volumes)] {
+    for (replicas, volume) in [(1, None), (2, None), (1, db("").volumes().first().cloned())] {
         let mut cluster = with_nodes(&[1_000]);
-        cluster.accept(apply(AppSpec { priority: -1, resources: resources(100, 200), ..app("low", 1) }));
+        cluster.accept(apply(AppSpec { priority: -1, ..app("low", 1) }.with_resources(resources(100, 200))));
         let mut spec = undeclared("web", replicas);
-        spec.mounts.volumes = volumes;
-        if spec.mounts.volumes.is_empty() {
+        if let Some(volume) = volume {
+            spec.add_volume(volume, db("").volume_size("data"));
+        }
+        if spec.volumes().is_empty() {
             cluster.accept(apply(spec.clone()));
         } else {
             apply_with_new_volume(&mut cluster, spec.clone());
@@ -200,7 +202,7 @@ fn a_fixed_leak_frees_its_capacity_within_minutes() {
 fn an_existing_app_keeps_its_accounting_until_it_is_changed() {
     let mut cluster = with_nodes(&[1_000]);
     let mut earlier = undeclared("web", 1);
-    earlier.limits.measures_memory = false;
+    earlier.measures_memory = false;
     start_using(&mut cluster, earlier, 400);
     let first = cluster.running(cluster.app("web"));
     let outcome = cluster.request(apply(undeclared("web", 1)));

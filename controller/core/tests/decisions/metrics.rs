@@ -30,7 +30,7 @@ fn polled(password_secret: Option<&str>) -> MetricSource {
 pub fn worker(source: MetricSource, fallback: Option<u32>) -> AppSpec {
     let metric = MetricPolicy { name: "backlog".to_owned(), target: MetricValue::whole(10), fallback, source };
     let policy = Autoscaling { metrics: vec![metric], ..elastic(0, 20, GRACE, Vec::new()) };
-    AppSpec { scale: Scale::Auto(policy), ports: Vec::new(), drain_deadline: Millis(600_000), ..app("worker", 0) }
+    AppSpec { scale: Scale::Auto(policy), drain_deadline: Millis(600_000), ..app("worker", 0) }.with_ports(Vec::new())
 }
 
 pub fn with_long_grace(mut spec: AppSpec) -> AppSpec {
@@ -218,13 +218,10 @@ fn replicas_with_the_busy_mark_count_and_workers_that_only_poll_are_stopped() {
 
 #[test]
 fn a_worker_with_a_port_is_stopped_like_one_without_once_its_requests_have_ended() {
-    let (mut cluster, app) = cluster_with(AppSpec { ports: app("web", 0).ports, ..worker(polled(None), None) });
+    let (mut cluster, app) = cluster_with(worker(polled(None), None).with_ports(app("web", 0).template.network.ports));
     read(&mut cluster, app, Ok(10), 2);
     cluster.set_in_flight(1, |_| true);
-    cluster.request(apply(AppSpec {
-        image: "new".to_owned(),
-        ..cluster.core.model().apps[&app].current.spec.as_ref().clone()
-    }));
+    cluster.request(apply(cluster.core.model().apps[&app].current.spec.as_ref().clone().with_image("new")));
     let old = cluster.running(app)[0];
     read(&mut cluster, app, Ok(10), 12);
     assert!(cluster.running(app).contains(&old));
@@ -273,7 +270,7 @@ fn a_worker_of_a_redis_queue_cannot_be_frozen() {
     let redis = RedisSource { address: "queue".to_owned(), database: 0, tls: false, queue };
     let source = MetricSource::Redis(redis, SourceOptions { period: Millis(250), ..SourceOptions::default() });
     for mode in [StandbyMode::Running, StandbyMode::Frozen] {
-        let mut spec = AppSpec { ports: app("web", 0).ports, ..worker(source.clone(), None) };
+        let mut spec = worker(source.clone(), None).with_ports(app("web", 0).template.network.ports);
         if let Scale::Auto(policy) = &mut spec.scale {
             policy.standby = StandbyPolicy { replicas: 1, mode, warm_up_path: None };
         }
@@ -373,7 +370,7 @@ fn a_new_leader_takes_no_room_from_workers_before_it_has_read_their_metric() {
 
 #[test]
 fn a_new_leader_gives_free_room_to_the_higher_priority() {
-    let fixed = AppSpec { ports: Vec::new(), ..app("worker", 1) };
+    let fixed = app("worker", 1).with_ports(Vec::new());
     for (spec, is_read, expected) in [
         (fixed, false, [0, 1]),
         (worker(polled(None), None), true, [0, 1]),
@@ -396,8 +393,8 @@ fn a_new_leader_gives_free_room_to_the_higher_priority() {
 
 #[test]
 fn idle_servers_that_a_metric_requires_yield_after_lower_priorities() {
-    let ports = app("web", 0).ports;
-    let mut spec = AppSpec { priority: 5, ports, ..with_long_grace(worker(polled(None), None)) };
+    let ports = app("web", 0).template.network.ports;
+    let mut spec = AppSpec { priority: 5, ..with_long_grace(worker(polled(None), None)) }.with_ports(ports);
     spec.traffic.routes.push(route("web.example"));
     let (mut cluster, middle) = cluster_with(spec);
     cluster.request(apply(app("low", 29)));
@@ -415,7 +412,7 @@ fn without_a_value_an_app_yields_after_lower_priorities_and_gets_its_room_back()
     for (is_server, fallback) in [(true, None), (true, Some(2)), (false, None)] {
         let mut spec = AppSpec { priority: 5, ..worker(polled(None), fallback) };
         if is_server {
-            spec.ports = app("web", 0).ports;
+            spec.template.network.ports = app("web", 0).template.network.ports;
             spec.traffic.routes.push(route("web.example"));
         }
         let (mut cluster, middle) = cluster_with(spec);
@@ -441,8 +438,8 @@ fn idle_servers_yield_once_to_a_higher_priority_and_return_after_it() {
         let mut cluster = TestCluster::new(Config::default());
         let node = cluster.join("n1", sized(2_000), Default::default());
         let policy = elastic(0, 1, GRACE, vec![bellows_types::app::ScalingPolicy::Concurrency { target: 1 }]);
-        let large = AppSpec { scale: Scale::Auto(policy), resources: sized(2_000), priority: 1, ..app("large", 0) };
-        for mut spec in [AppSpec { ports: large.ports.clone(), ..worker(polled(None), None) }, large] {
+        let large = AppSpec { scale: Scale::Auto(policy), priority: 1, ..app("large", 0) }.with_resources(sized(2_000));
+        for mut spec in [worker(polled(None), None).with_ports(large.template.network.ports.clone()), large] {
             spec.traffic.routes.push(route(&format!("{}.example", spec.name)));
             cluster.request(apply(spec));
         }

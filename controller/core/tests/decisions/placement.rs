@@ -74,8 +74,8 @@ fn is_eligible(node: &Candidate, spec: &AppSpec) -> bool {
 }
 
 fn fits(node: &Candidate, spec: &AppSpec) -> bool {
-    spec.resources.cpu.0 + node.reserved.cpu.0 <= node.capacity.cpu.0
-        && spec.resources.memory.0 + node.reserved.memory.0 <= node.capacity.memory.0
+    spec.resources().cpu.0 + node.reserved.cpu.0 <= node.capacity.cpu.0
+        && spec.resources().memory.0 + node.reserved.memory.0 <= node.capacity.memory.0
         && spec.max_per_node.is_none_or(|most| node.replicas < most)
 }
 
@@ -251,8 +251,8 @@ impl Comparison {
             for (other, nodes) in nodes.iter_mut() {
                 let candidate = nodes.get_mut(node).expect("orders go to known nodes");
                 candidate.replicas += u32::from(other == app);
-                candidate.reserved += spec.resources;
-                candidate.used += spec.resources;
+                candidate.reserved += spec.resources();
+                candidate.used += spec.resources();
             }
         }
     }
@@ -288,13 +288,13 @@ fn labels(node: u32) -> BTreeMap<String, String> {
 
 /// 1 plain, 2 refusing zones, 3 relaxed zones, 4 at most 3 per node, 5 constrained and large, 6 refusing nodes.
 fn spec(number: u32) -> AppSpec {
-    let plain = AppSpec { resources: resources(100, 64), ..app(&format!("app{number}"), 0) };
+    let plain = app(&format!("app{number}"), 0).with_resources(resources(100, 64));
     let ssd = Constraint { label: "disk".to_owned(), operator: ConstraintOperator::In, values: vec!["ssd".to_owned()] };
     match number {
         2 => AppSpec { spread: spread("zone", 1, WhenFull::Refuse), ..plain },
         3 => AppSpec { spread: spread("zone", 1, WhenFull::Relax), ..plain },
         4 => AppSpec { max_per_node: Some(3), ..plain },
-        5 => AppSpec { constraints: vec![ssd], resources: resources(700, 64), ..plain },
+        5 => AppSpec { constraints: vec![ssd], ..plain }.with_resources(resources(700, 64)),
         6 => AppSpec { spread: spread("node", 1, WhenFull::Refuse), ..plain },
         _ => plain,
     }

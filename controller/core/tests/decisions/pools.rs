@@ -34,18 +34,18 @@ fn borrowed_cpu_gets_one_server_and_a_replica_moves_there() {
 fn kept_room_is_no_reason_to_drain_a_server() {
     let mut own = PoolCluster::new(pool(), app("web", 0));
     own.run(1);
-    apply_with_new_volume(&mut own.cluster, AppSpec { resources: resources(700, 128), ..db("one") });
+    apply_with_new_volume(&mut own.cluster, db("one").with_resources(resources(700, 128)));
     own.run(8);
 
-    own.cluster.request(apply(AppSpec { resources: resources(300, 128), ..app("filler", 1) }));
-    own.cluster.request(apply(AppSpec { resources: resources(300, 128), ..app("web", 2) }));
+    own.cluster.request(apply(app("filler", 1).with_resources(resources(300, 128))));
+    own.cluster.request(apply(app("web", 2).with_resources(resources(300, 128))));
     own.run(5);
     let server = own.created[0].clone();
     own.join(&server);
     own.run(8);
     // Its new revision never works, so the room of the good one stays kept.
     own.cluster.agents.entry(NodeId(1)).or_default().crashes = Some((digest("two"), Millis(500)));
-    own.cluster.request(apply(AppSpec { resources: resources(100, 128), ..db("two") }));
+    own.cluster.request(apply(db("two").with_resources(resources(100, 128))));
     own.cluster.request(scale("filler", 0));
     for _ in 0..60 {
         own.run(1);
@@ -71,7 +71,7 @@ fn servers_follow_the_replicas_up_to_the_maximum() {
 fn no_server_is_ordered_for_a_replica_that_would_not_run_on_it() {
     let elsewhere = Constraint { label: "gpu".to_owned(), operator: ConstraintOperator::Exists, values: Vec::new() };
     let cases = [
-        (AppSpec { resources: resources(2_000, 128), ..app("web", 1) }, "are too small"),
+        (app("web", 1).with_resources(resources(2_000, 128)), "are too small"),
         (AppSpec { constraints: vec![elsewhere], ..app("web", 1) }, "do not meet the `constraints`"),
     ];
     for (spec, expected) in cases {
@@ -85,7 +85,7 @@ fn no_server_is_ordered_for_a_replica_that_would_not_run_on_it() {
 fn a_provider_that_delivers_smaller_servers_gets_no_further_orders() {
     let mut own = PoolCluster::new(
         PoolSpec { size: resources(4_000, 1_024), ..pool() },
-        AppSpec { resources: resources(2_000, 128), ..app("web", 1) },
+        app("web", 1).with_resources(resources(2_000, 128)),
     );
     own.run(5);
     own.join(&own.created[0].clone());
@@ -179,11 +179,9 @@ fn after_a_restore_deletion_waits_for_an_operator() {
 fn the_last_server_of_a_zone_stays_for_a_spread() {
     for by in ["kind", "node"] {
         let mut own = PoolCluster::with_servers(4);
-        own.cluster.request(apply(AppSpec {
-            spread: spread(by, 1, WhenFull::Relax),
-            resources: resources(100, 128),
-            ..app("web", 4)
-        }));
+        own.cluster.request(apply(
+            AppSpec { spread: spread(by, 1, WhenFull::Relax), ..app("web", 4) }.with_resources(resources(100, 128)),
+        ));
         own.run(60);
         assert_eq!((own.running(), own.deleted.len()), (4, 0), "{by}: {}", own.explained());
     }
@@ -193,11 +191,8 @@ fn the_last_server_of_a_zone_stays_for_a_spread() {
 fn others_leave_the_full_node_of_a_volume_for_a_new_server() {
     let mut own = PoolCluster::new(pool(), app("web", 1));
     let stays = Constraint { label: "kind".to_owned(), operator: ConstraintOperator::NotExists, values: Vec::new() };
-    own.cluster.request(apply(AppSpec {
-        constraints: vec![stays],
-        resources: resources(500, 512),
-        ..app("larger", 1)
-    }));
+    own.cluster
+        .request(apply(AppSpec { constraints: vec![stays], ..app("larger", 1) }.with_resources(resources(500, 512))));
     own.run(2);
     apply_with_new_volume(&mut own.cluster, db("first"));
     own.run(8);
@@ -271,7 +266,7 @@ fn headroom_and_rebalancing_come_to_rest() {
 
 #[test]
 fn a_worker_has_an_hour_when_the_pool_drains_its_server() {
-    let mut own = PoolCluster::new(pool(), AppSpec { ports: Vec::new(), ..app("web", 3) });
+    let mut own = PoolCluster::new(pool(), app("web", 3).with_ports(Vec::new()));
     own.run(5);
     let node = own.join(&own.created[0].clone());
     own.run(3);
@@ -339,16 +334,16 @@ fn lost_servers_that_the_list_has_always_lacked_count_for_the_maximum() {
 
 #[test]
 fn a_release_that_keeps_crashing_gets_one_server() {
-    let mut own = PoolCluster::new(pool(), AppSpec { resources: resources(800, 128), ..app("web", 1) });
+    let mut own = PoolCluster::new(pool(), app("web", 1).with_resources(resources(800, 128)));
     own.run(8);
     // A revision that is no larger would borrow its CPU.
-    own.cluster.request(apply(AppSpec { image: "broken".to_owned(), resources: resources(900, 128), ..app("web", 1) }));
+    own.cluster.request(apply(app("web", 1).with_image("broken").with_resources(resources(900, 128))));
     own.run(5);
     let node = own.join(&own.created[0].clone());
     own.cluster.agents.entry(node).or_default().crashes = Some((digest("broken"), Millis(100)));
     own.run(200);
     assert_eq!((own.created.len(), own.deleted.len()), (1, 0), "{}", own.explained());
-    own.cluster.request(apply(AppSpec { resources: resources(800, 128), ..app("web", 1) }));
+    own.cluster.request(apply(app("web", 1).with_resources(resources(800, 128))));
     own.run(45);
     assert_eq!(own.deleted, own.created);
 }
@@ -362,7 +357,7 @@ fn a_release_does_not_wait_for_a_request_on_a_server_that_the_pool_drains() {
     own.cluster.request(scale("web", 1));
     own.run(100);
     assert!(own.cluster.running(own.cluster.app("web")).contains(&id));
-    own.cluster.request(apply(AppSpec { image: "new".to_owned(), ..app("web", 1) }));
+    own.cluster.request(apply(app("web", 1).with_image("new")));
     own.run(20);
     assert!(!own.cluster.running(own.cluster.app("web")).contains(&id));
 }

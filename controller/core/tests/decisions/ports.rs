@@ -25,7 +25,7 @@ fn cluster() -> TestCluster {
 
 fn listening(port: u16, protocol: Protocol, tls: bool) -> AppSpec {
     let mut spec = app("listening", 0);
-    spec.ports[0].protocol = protocol;
+    spec.template.network.ports[0].protocol = protocol;
     spec.traffic.routes.push(Route { listen: Some(port), tls, ..route("") });
     spec
 }

@@ -25,7 +25,7 @@ fn preempt_for_web(cpu: u64) -> (TestCluster, NodeId) {
         cluster.agents.entry(node).or_default().stop_takes = Millis(30_000);
     }
     run_busy_workers(&mut cluster);
-    cluster.request(apply(AppSpec { priority: 5, resources: resources(cpu, 64), ..app("web", 1) }));
+    cluster.request(apply(AppSpec { priority: 5, ..app("web", 1) }.with_resources(resources(cpu, 64))));
     cluster.run(Millis(500));
     let stopping = cluster.agents.iter().find(|(_, agent)| agent.replicas.values().any(|one| one.kill_after.is_some()));
     let node = *stopping.expect("a worker is preempted").0;
@@ -72,10 +72,10 @@ fn other_apps_get_the_room_that_a_waiting_replica_does_not_need() {
         let mut cluster = TestCluster::new(Config::default());
         let node = cluster.join("n1", resources(1_000, 8_192), Default::default());
         cluster.agents.entry(node).or_default().stop_takes = Millis(30_000);
-        cluster.request(apply(AppSpec { ports: Vec::new(), ..app("worker", 1) }));
+        cluster.request(apply(app("worker", 1).with_ports(Vec::new())));
         cluster.run(Millis(3_000));
         for (name, priority, cpu) in [("web", 5, 800), ("other", 0, cpu)] {
-            cluster.request(apply(AppSpec { priority, resources: resources(cpu, 64), ..app(name, 1) }));
+            cluster.request(apply(AppSpec { priority, ..app(name, 1) }.with_resources(resources(cpu, 64))));
             cluster.run(Millis(3_000));
         }
         assert_eq!(cluster.running(cluster.app("other")).len(), running);
@@ -113,7 +113,7 @@ fn explain_names_a_removed_worker_that_keeps_its_room() {
 fn explain_names_no_replica_of_another_tenant_or_on_an_unsuitable_node() {
     let gpu = Constraint { label: "gpu".to_owned(), operator: ConstraintOperator::Exists, values: Vec::new() };
     let elsewhere = AppSpec { constraints: vec![gpu], ..app("web", 1) };
-    let too_large = AppSpec { resources: resources(1_000, 128), ..app("web", 1) };
+    let too_large = app("web", 1).with_resources(resources(1_000, 128));
     for (tenant, web, is_named) in [
         ("default", app("web", 1), true),
         ("other", app("web", 1), false),
@@ -141,7 +141,7 @@ fn the_release_of_a_single_replica_preempts_a_worker_above_its_minimum() {
     cluster.join("n1", resources(2_000, 8_192), Default::default());
     cluster.request(apply(app("web", 1)));
     run_busy_workers(&mut cluster);
-    cluster.request(apply(AppSpec { image: "new".to_owned(), ..app("web", 1) }));
+    cluster.request(apply(app("web", 1).with_image("new")));
     cluster.run(Millis(30_000));
     assert_eq!(cluster.core.view().settled(cluster.app("web"), cluster.generation("web")), Settled::Yes);
     assert_eq!(cluster.running(cluster.app("worker")).len(), 3);
@@ -158,7 +158,7 @@ fn an_only_replica_is_preempted_after_the_last_of_a_larger_app() {
     cluster.request(apply(app("many", 3)));
     cluster.run(Millis(3_000));
     // Only the first node has this much memory.
-    cluster.request(apply(AppSpec { priority: 5, resources: resources(500, 1_024), ..app("web", 1) }));
+    cluster.request(apply(AppSpec { priority: 5, ..app("web", 1) }.with_resources(resources(500, 1_024))));
     cluster.run(Millis(5_000));
     assert!(cluster.agents[&first].replicas.contains_key(&cluster.running(cluster.app("web"))[0]));
     assert_eq!((cluster.running(cluster.app("only")).len(), cluster.running(cluster.app("many")).len()), (1, 2));
@@ -171,7 +171,7 @@ fn a_later_claim_takes_the_cheapest_worker_beside_a_preemption() {
         for (name, priority) in [("low", 0), ("middle", 1)] {
             let node = cluster.join(name, resources(1_500, 8_192), Default::default());
             cluster.agents.entry(node).or_default().stop_takes = Millis(4_000);
-            cluster.request(apply(AppSpec { priority, ports: Vec::new(), ..app(name, 3) }));
+            cluster.request(apply(AppSpec { priority, ..app(name, 3) }.with_ports(Vec::new())));
             cluster.run(Millis(3_000));
         }
         let middle = cluster.running(cluster.app("middle"));
@@ -191,7 +191,7 @@ fn a_preempted_app_preempts_a_lower_one_while_its_own_worker_is_stopping() {
     for (name, priority, replicas) in [("low", 0, 2), ("middle", 5, 1)] {
         let node = cluster.join(name, resources(500 * u64::from(replicas), 8_192), Default::default());
         cluster.agents.entry(node).or_default().stop_takes = Millis(15_000);
-        cluster.request(apply(AppSpec { priority, ports: Vec::new(), ..app(name, replicas) }));
+        cluster.request(apply(AppSpec { priority, ..app(name, replicas) }.with_ports(Vec::new())));
         cluster.run(Millis(3_000));
     }
     cluster.set_disk_full(NodeId(1), true);

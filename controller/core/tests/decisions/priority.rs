@@ -90,7 +90,7 @@ fn nothing_ends_unless_that_makes_the_replica_fit() {
     let mut cluster = cluster(&[2, 2]);
     let kept = declare(&mut cluster, AppSpec { max_per_node: Some(1), ..fixed("kept", 2, 9) });
     let low = declare(&mut cluster, fixed("low", 2, 0));
-    let large = declare(&mut cluster, AppSpec { resources: sized(1_000), ..fixed("large", 1, 5) });
+    let large = declare(&mut cluster, fixed("large", 1, 5).with_resources(sized(1_000)));
     cluster.run(Millis(30_000));
     assert_eq!((counts(&cluster, [kept, low, large]), parked(&cluster)), ([2, 2, 0], 0));
 }
@@ -101,7 +101,7 @@ fn a_preempted_app_does_not_take_the_room_back_while_its_other_replica_ends() {
     let low = declare(&mut cluster, fixed("low", 2, 0));
     let working = cluster.running(low)[0];
     cluster.set_in_flight(1, |replica| replica.report.id == working);
-    let large = declare(&mut cluster, AppSpec { resources: sized(1_000), ..fixed("large", 1, 5) });
+    let large = declare(&mut cluster, fixed("large", 1, 5).with_resources(sized(1_000)));
     cluster.run(Millis(30_000));
     assert_eq!((counts(&cluster, [low, large]), parked(&cluster)), ([0, 1], 2));
 }
@@ -165,7 +165,7 @@ fn a_release_that_crashes_preempts_only_three_times() {
     let low = declare(&mut cluster, fixed("low", 1, 0));
     cluster.run(Millis(6_000));
     cluster.agents.values_mut().for_each(|agent| agent.crashes = Some((digest("broken"), Millis(100))));
-    declare(&mut cluster, AppSpec { image: "broken".to_owned(), ..fixed("high", 1, 1) });
+    declare(&mut cluster, fixed("high", 1, 1).with_image("broken"));
     cluster.run(Millis(300_000));
     assert_eq!((counts(&cluster, [low]), parked(&cluster)), ([1], 3));
 }
@@ -174,7 +174,7 @@ fn a_release_that_crashes_preempts_only_three_times() {
 fn a_worker_that_finishes_a_long_job_is_not_waited_for() {
     let mut cluster = cluster(&[2]);
     let low = declare(&mut cluster, fixed("low", 1, 0));
-    declare(&mut cluster, AppSpec { ports: Vec::new(), ..fixed("worker", 1, 0) });
+    declare(&mut cluster, fixed("worker", 1, 0).with_ports(Vec::new()));
     cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(600_000));
     cluster.request(crate::support::app::scale("worker", 0));
     cluster.run(Millis(1_000));
@@ -187,7 +187,7 @@ fn a_worker_that_finishes_a_long_job_is_not_waited_for() {
 #[test]
 fn the_limit_on_replacements_does_not_repeat_a_preemption() {
     let mut cluster = cluster(&[20]);
-    let high = declare(&mut cluster, AppSpec { resources: sized(6_000), ..fixed("high", 1, 5) });
+    let high = declare(&mut cluster, fixed("high", 1, 5).with_resources(sized(6_000)));
     cluster.join("n2", sized(10_000), Default::default());
     for number in 0..7 {
         declare(&mut cluster, fixed(&format!("low-{number}"), 4, 0));

@@ -13,8 +13,8 @@ use crate::support::app::{app, apply, route, scale};
 
 fn service(project: &str, name: &str) -> AppSpec {
     let mut spec = app(&format!("{project}-{name}"), 1);
-    spec.names.project = Some(project.to_owned());
-    spec.names.aliases = vec![name.to_owned()];
+    spec.template.project = Some(project.to_owned());
+    spec.aliases = vec![name.to_owned()];
     spec
 }
 
@@ -50,7 +50,7 @@ fn conflicts_among_apps_are_refused() {
 #[test]
 fn pruning_stays_in_its_project_and_passes_on_routes_and_volumes() {
     let mut cluster = two_nodes();
-    let mut old = AppSpec { mounts: db("1").mounts, ..service("shop", "old") };
+    let mut old = service("shop", "old").with_mounts_of(&db("1"));
     old.traffic.routes.push(route("shop.test"));
     apply_with_new_volume(&mut cluster, old.clone());
     let foreign = AppSpec { tenant: "other".to_owned(), ..service("shop", "web") };
@@ -72,8 +72,8 @@ fn pruning_stays_in_its_project_and_passes_on_routes_and_volumes() {
 fn apps_that_share_a_volume_share_its_node() {
     let mut cluster = two_nodes();
     apply_with_new_volume(&mut cluster, shared_db("1"));
-    assert_refused(&mut cluster, apply(AppSpec { mounts: db("1").mounts, ..app("web", 1) }), "`shared: true` in both");
-    send(&mut cluster, apply(AppSpec { mounts: shared_db("1").mounts, ..app("web", 3) }));
+    assert_refused(&mut cluster, apply(app("web", 1).with_mounts_of(&db("1"))), "`shared: true` in both");
+    send(&mut cluster, apply(app("web", 3).with_mounts_of(&shared_db("1"))));
     assert_eq!(Vec::from_iter(cluster.agents.values().map(|agent| agent.replicas.len())), [4, 0]);
 }
 
@@ -81,7 +81,7 @@ fn apps_that_share_a_volume_share_its_node() {
 fn a_well_known_port_is_tcp_only_in_new_apps_without_an_http_route() {
     let on_5432 = |name| {
         let mut spec = app(name, 0);
-        spec.ports[0].port = 5432;
+        spec.template.network.ports[0].port = 5432;
         spec
     };
     let mut cluster = started(on_5432("earlier"));
@@ -94,7 +94,7 @@ fn a_well_known_port_is_tcp_only_in_new_apps_without_an_http_route() {
             &mut cluster,
             request(vec![AppRequest { ports_without_protocol: [5432].into(), ..spec.clone().into() }], None),
         );
-        assert_eq!(cluster.core.model().apps[&cluster.app(&spec.name)].current.spec.ports[0].protocol, expected);
+        assert_eq!(cluster.core.model().apps[&cluster.app(&spec.name)].current.spec.ports()[0].protocol, expected);
     }
 }
 
@@ -113,7 +113,7 @@ fn a_loopback_route_shares_its_port_with_no_other() {
 #[test]
 fn a_database_on_a_shared_volume_never_runs_twice() {
     let database = |name| {
-        let mut spec = AppSpec { mounts: shared_db("1").mounts, ..service("shop", name) };
+        let mut spec = service("shop", name).with_mounts_of(&shared_db("1"));
         spec.release.recreates = true;
         spec
     };

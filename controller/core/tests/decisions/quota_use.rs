@@ -55,7 +55,7 @@ fn use_above_the_reservation_counts_and_refuses_growth_but_no_release() {
     let_use(&mut cluster, "web", &[600]);
     cluster.run(Millis(20_000));
     assert_eq!((counted(&cluster), cluster.running(cluster.app("web")).len()), (1_200, 2));
-    cluster.accept(apply(AppSpec { image: "next".to_owned(), ..undeclared("web", 2) }));
+    cluster.accept(apply(undeclared("web", 2).with_image("next")));
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn an_app_whose_peak_was_above_the_quota_wakes_again() {
 #[test]
 fn a_positive_priority_counts_only_if_the_quota_grants_it() {
     let mut cluster = with_nodes(&[1_000]);
-    let large = |name| AppSpec { resources: resources(100, 600), ..app(name, 1) };
+    let large = |name| app(name, 1).with_resources(resources(100, 600));
     cluster.accept(apply(AppSpec { tenant: "shop".to_owned(), ..large("web") }));
     cluster.accept(set_quota(memory(1_000)).into());
     cluster.run(Millis(20_000));

@@ -7,7 +7,7 @@ use bellows_core::model::access::AccessChange;
 use bellows_core::model::quota::QuotaLimits;
 use bellows_core::view::trouble::TroubleKind;
 use bellows_types::app::mounts::VolumeMount;
-use bellows_types::app::{AppKind, AppSpec, JobSchedule, JobSpec, Overlap, Scale, ScalingPolicy};
+use bellows_types::app::{AppSpec, JobSchedule, JobSpec, Overlap, Scale, ScalingPolicy};
 use bellows_types::{Bytes, CpuMilli, Millis};
 
 use crate::jobs::{attempts, exit, job, run_request};
@@ -74,12 +74,10 @@ fn priority_and_volume_space_are_limited() {
     refuse(&mut cluster, apply(AppSpec { priority: 6, ..app("a", 1) }));
     let with_volume = |name: &str| {
         let mut spec = AppSpec { priority: 5, ..app(name, 1) };
-        spec.mounts.volumes.push(VolumeMount {
-            name: name.to_owned(),
-            path: "/data".to_owned(),
-            size_bytes: 64 << 20,
-            ..Default::default()
-        });
+        spec.add_volume(
+            VolumeMount { name: name.to_owned(), path: "/data".to_owned(), ..VolumeMount::default() },
+            Bytes(64 << 20),
+        );
         apply(spec)
     };
     cluster.accept(with_volume("a"));
@@ -91,7 +89,7 @@ fn a_lowered_quota_stops_no_declared_replica_and_blocks_no_release() {
     let mut cluster = cluster_with(replicas(5));
     cluster.accept(apply(app("a", 5)));
     cluster.accept(quota(replicas(2)));
-    cluster.accept(apply(AppSpec { image: "newer".to_owned(), ..app("a", 5) }));
+    cluster.accept(apply(app("a", 5).with_image("newer")));
     assert_eq!(running_later(&mut cluster, "a"), 5);
     cluster.accept(scale("a", 4));
     refuse(&mut cluster, scale("a", 5));
@@ -118,15 +116,15 @@ fn the_autoscaler_takes_what_is_left_and_says_so() {
 fn a_job_for_which_a_release_waits_runs_at_a_full_quota() {
     let mut cluster = cluster_with(replicas(2));
     for image in ["1", "2"] {
-        let of_image = |spec| AppSpec { image: image.to_owned(), ..spec };
+        let of_image = |spec: AppSpec| spec.with_image(image);
         let migration = after("db", of_image(job(0, None)));
         cluster.accept(Request::apply([app("db", 1), migration, after("job", of_image(app("web", 1)))]));
         cluster.run(Millis(20_000));
         exit(&mut cluster, 0);
         assert_eq!(running_later(&mut cluster, "web"), 1);
-        assert_eq!(cluster.core.model().apps[&cluster.app("web")].serving().spec.image, image);
+        assert_eq!(cluster.core.model().apps[&cluster.app("web")].serving().spec.template.main.image, image);
     }
-    cluster.accept(apply(AppSpec { image: "3".to_owned(), ..job(0, None) }));
+    cluster.accept(apply(job(0, None).with_image("3")));
     cluster.run(Millis(20_000));
     assert_eq!(attempts(&cluster), [], "no release waits for this run");
 }
@@ -192,7 +190,7 @@ fn the_run_that_has_waited_longest_gets_freed_room_and_each_wait_is_one_event() 
         overlap: Overlap::Allow,
         skips_missed: true,
     };
-    eager.kind = AppKind::Job(JobSpec { schedule: Some(schedule), ..JobSpec::default() });
+    eager = eager.with_job(JobSpec { schedule: Some(schedule), ..JobSpec::default() });
     cluster.accept(Request::apply([AppSpec { name: "other".to_owned(), ..eager.clone() }, eager]));
     let order = ["job", "other", "job", "job", "other"];
     for name in order {
@@ -226,10 +224,10 @@ fn an_app_with_held_requests_gets_freed_room_before_waiting_runs() {
 #[test]
 fn an_app_that_could_not_wake_anyway_holds_up_no_run() {
     let mut cluster = cluster_with(QuotaLimits { cpu: Some(CpuMilli(600)), ..QuotaLimits::default() });
-    cluster.accept(apply(AppSpec { resources: resources(250, 16), ..app("fixed", 1) }));
+    cluster.accept(apply(app("fixed", 1).with_resources(resources(250, 16))));
     add_busy_app(&mut cluster, "busy");
     assert_eq!(running_later(&mut cluster, "busy"), 0);
-    cluster.accept(apply(AppSpec { resources: resources(50, 16), ..job(0, None) }));
+    cluster.accept(apply(job(0, None).with_resources(resources(50, 16))));
     cluster.run(Millis(5_000));
     assert_eq!(attempts(&cluster).len(), 1);
 }

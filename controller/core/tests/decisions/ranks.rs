@@ -9,7 +9,7 @@ use crate::support::app::{app, apply, digest, sized};
 
 /// Declares an app whose load requires 20 replicas.
 pub fn hungry(cluster: &mut TestCluster, name: &str, cpu: u64) -> AppId {
-    cluster.request(apply(AppSpec { resources: sized(cpu), ..spec(name, |bounds| bounds.max = 20) }));
+    cluster.request(apply(spec(name, |bounds| bounds.max = 20).with_resources(sized(cpu))));
     let app = cluster.app(name);
     cluster.hold(NODE, app, 20, 20);
     cluster.run(Millis(5_000));
@@ -92,7 +92,7 @@ fn release_beside_growth(crashes: bool) -> (TestCluster, AppId, AppId) {
     let batch = hungry(&mut cluster, "batch", 500);
     cluster.run(Millis(5_000));
     cluster.agents.entry(NODE).or_default().crashes = crashes.then(|| (digest("two"), Millis(500)));
-    cluster.request(apply(AppSpec { image: "two".to_owned(), ..app("web", 2) }));
+    cluster.request(apply(app("web", 2).with_image("two")));
     let web = cluster.app("web");
     (cluster, web, batch)
 }
@@ -122,14 +122,14 @@ fn a_failed_test_replica_keeps_the_capacity_of_the_replica_that_it_replaced() {
     cluster.request(apply(app("web", 2)));
     cluster.run(Millis(10_000));
     cluster.request(apply(app("waiting", 1)));
-    cluster.request(apply(AppSpec { image: "two".to_owned(), ..app("web", 2) }));
+    cluster.request(apply(app("web", 2).with_image("two")));
     cluster.run(Millis(2_000));
     let agent = cluster.agents.entry(NODE).or_default();
     let trial = agent.replicas.values_mut().find(|one| one.report.digest == digest("two")).expect("it has started");
     (trial.report.attempt, trial.report.ready, trial.ready_at) = (2, false, None);
     cluster.run(Millis(10_000));
 
-    cluster.request(apply(AppSpec { image: "three".to_owned(), ..app("web", 2) }));
+    cluster.request(apply(app("web", 2).with_image("three")));
     cluster.run(Millis(30_000));
     assert_eq!(counts(&cluster, ["web", "waiting"].map(|name| cluster.app(name))), [2, 0]);
     assert!(cluster.events.iter().any(|event| event.reason.code == "rollout_done"));
@@ -158,7 +158,7 @@ fn explain_names_the_outages_that_the_rules_leave() {
     cluster.request(apply(AppSpec { max_per_node: Some(1), ..app("fixed", 2) }));
     for (cpu, replicas, expected) in [(1_000, 1, "scattered over several nodes"), (500, 3, "needs is held by replicas")]
     {
-        cluster.request(apply(AppSpec { resources: sized(cpu), ..app("web", replicas) }));
+        cluster.request(apply(app("web", replicas).with_resources(sized(cpu))));
         cluster.run(Millis(3_000));
         let text = explained(&cluster, cluster.app("web"));
         assert!(text.contains(expected) && text.contains("the lowest of them ranks as base at priority 0"), "{text}");
@@ -184,7 +184,7 @@ fn explain_advises_recreate_for_the_rollout_of_an_only_replica() {
         cluster.request(apply(app("web", 1)));
         cluster.request(apply(app("other", others)));
         cluster.run(Millis(10_000));
-        cluster.request(apply(AppSpec { image: "two".to_owned(), ..app("web", 1) }));
+        cluster.request(apply(app("web", 1).with_image("two")));
         cluster.run(Millis(3_000));
         let text = explained(&cluster, cluster.app("web"));
         assert!(text.contains("set `strategy: recreate`") && !text.contains("raise `priority`"), "{text}");
@@ -198,7 +198,7 @@ fn a_revision_that_has_crashed_once_is_not_reported_as_a_lack_of_capacity() {
     cluster.request(apply(app("other", 1)));
     cluster.run(Millis(10_000));
     cluster.agents.entry(NODE).or_default().crashes = Some((digest("two"), Millis(500)));
-    cluster.request(apply(AppSpec { image: "two".to_owned(), ..app("web", 2) }));
+    cluster.request(apply(app("web", 2).with_image("two")));
     cluster.run(Millis(60_000));
     let row = cluster.core.view().app(cluster.app("web")).expect("it is declared");
     let text = row.unplaced.expect("the next test replica waits").text;

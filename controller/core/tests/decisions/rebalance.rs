@@ -112,7 +112,7 @@ fn a_move_is_given_up_when_its_replica_stays_busy() {
 
 #[test]
 fn working_replicas_stay_where_they_are() {
-    let (mut cluster, _) = two_nodes_with(AppSpec { ports: Vec::new(), ..app("web", 12) }, Config::default());
+    let (mut cluster, _) = two_nodes_with(app("web", 12).with_ports(Vec::new()), Config::default());
     cluster.set_in_flight(1, |_| true);
     join(&mut cluster, "n3");
     cluster.run(Millis(40_000));
@@ -124,7 +124,7 @@ fn the_only_replica_of_a_tcp_server_stays() {
     let (mut cluster, _) = two_nodes_with(app("web", 0), Config::default());
     for number in 0..6 {
         let mut spec = app(&format!("cache-{number}"), 1);
-        spec.ports[0].protocol = bellows_types::app::Protocol::Tcp;
+        spec.template.network.ports[0].protocol = bellows_types::app::Protocol::Tcp;
         cluster.request(apply(spec));
     }
     join(&mut cluster, "n3");
@@ -196,7 +196,7 @@ fn one_budget_covers_moves_drains_and_releases() {
     assert_eq!(watch(&mut cluster, web, 25), (12, 14));
     let deadline = cluster.now + Millis(600_000);
     cluster.request(Request::SetNodeState { node: "n1".to_owned(), state: NodeState::Draining { deadline } });
-    cluster.request(apply(AppSpec { image: "new".to_owned(), ..spec }));
+    cluster.request(apply(spec.with_image("new")));
     let (fewest, most) = watch(&mut cluster, web, 30);
     assert_eq!((fewest, most), (12, 15), "the trial replica comes on top");
     assert_eq!(per_node(&cluster), [0, 6, 6]);
@@ -206,7 +206,7 @@ fn one_budget_covers_moves_drains_and_releases() {
 fn the_budget_does_not_use_up_the_time_that_a_drain_leaves_to_workers() {
     let budget = Some(DisruptionBudget::Replicas(1));
     let spec =
-        AppSpec { ports: Vec::new(), disruption_budget: budget, drain_deadline: Millis(600_000), ..app("web", 6) };
+        AppSpec { disruption_budget: budget, drain_deadline: Millis(600_000), ..app("web", 6) }.with_ports(Vec::new());
     for (deadline, signalled) in [(Millis(300_000), 3), (Millis(3_600_000), 1)] {
         let (mut cluster, _) = two_nodes_with(spec.clone(), Config::default());
         cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(100_000));

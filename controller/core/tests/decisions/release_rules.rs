@@ -15,11 +15,12 @@ mod opened_data;
 const RELEASE: Millis = Millis(20_000);
 
 fn web(image: &str) -> AppSpec {
-    AppSpec { image: image.to_owned(), ..app("web", 2) }
+    app("web", 2).with_image(image)
 }
 
 pub fn migrating(mut spec: AppSpec) -> AppSpec {
-    spec.release.before = Some(BeforeRelease { command: vec!["migrate".to_owned()], ..BeforeRelease::default() });
+    spec.template.before_release =
+        Some(BeforeRelease { command: vec!["migrate".to_owned()], ..BeforeRelease::default() });
     spec
 }
 

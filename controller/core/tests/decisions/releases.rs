@@ -17,7 +17,7 @@ use crate::support::app::{app, apply, digest, resources, scale};
 const WANTED: u32 = 3;
 
 fn revision(image: &str, replicas: u32) -> AppSpec {
-    AppSpec { image: image.to_owned(), ..app("web", replicas) }
+    app("web", replicas).with_image(image)
 }
 
 /// Four nodes run three replicas of a revision that has worked for a while.
@@ -161,7 +161,7 @@ fn a_release_is_rolled_back_after_its_deadline() {
     cluster.request(apply(new));
     cluster.run(Millis(30_000));
     let (app, generation) = (cluster.app("web"), cluster.generation("web"));
-    assert_eq!(cluster.core.model().apps[&app].current.spec.image, "good");
+    assert_eq!(cluster.core.model().apps[&app].current.spec.template.main.image, "good");
     assert_eq!(cluster.running(app), before);
     assert_eq!(cluster.core.view().settled(app, generation), Settled::Yes);
 }

@@ -9,7 +9,6 @@ use bellows_core::model::command::Outcome;
 use bellows_core::model::group::MemberRecord;
 use bellows_core::model::volumes::VolumeRecord;
 use bellows_core::{Config, Core};
-use bellows_types::AppSpec;
 use bellows_types::feature_level;
 use bellows_types::units::{Bytes, Millis};
 use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeReport};
@@ -120,7 +119,7 @@ fn an_app_that_was_removed_and_declared_again_is_adopted_with_one_request() {
     cluster.request(apply(app("web", 1)));
     let (recorded, copy) = (cluster.app("web"), (cluster.core.applied(), cluster.core.model().clone()));
     cluster.request(Request::Remove { tenant: "default".to_owned(), name: "web".to_owned(), expected: None });
-    cluster.request(apply(AppSpec { image: "web:2".to_owned(), ..app("web", 2) }));
+    cluster.request(apply(app("web", 2).with_image("web:2")));
     cluster.run(Millis(5_000));
     let later = cluster.app("web");
     let declared = cluster.core.model().apps[&later].current.clone();
@@ -130,7 +129,7 @@ fn an_app_that_was_removed_and_declared_again_is_adopted_with_one_request() {
     assert_eq!(cluster.running(later).len(), 2);
     cluster.request(Request::AdoptOrphan { id: "release/default/web".to_owned() });
     cluster.run(Millis(30_000));
-    assert_eq!(cluster.core.model().apps[&recorded].current.spec.image, "web:2");
+    assert_eq!(cluster.core.model().apps[&recorded].current.spec.template.main.image, "web:2");
     assert_eq!((cluster.running(recorded).len(), cluster.running(later).len()), (2, 0));
     assert!(cluster.core.view().cluster().expect("it leads").orphans().is_empty());
 }
@@ -142,7 +141,7 @@ fn revisions_after_an_adopted_one_of_another_restore_are_not_used_again() {
     cluster.request(apply(app("web", 1)));
     let (web, copy) = (cluster.app("web"), (cluster.core.applied(), cluster.core.model().clone()));
     let release = |cluster: &mut TestCluster, image: &str| {
-        cluster.request(apply(AppSpec { image: image.to_owned(), ..app("web", 1) }));
+        cluster.request(apply(app("web", 1).with_image(image)));
         cluster.core.model().apps[&web].current.clone()
     };
     restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });

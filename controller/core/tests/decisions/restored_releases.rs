@@ -18,7 +18,7 @@ fn a_trial_that_was_slow_to_start_must_still_stay_ready() {
     cluster.request(apply(app("web", 1)));
     cluster.run(Millis(8_000));
     cluster.agents.get_mut(&node).expect("it joined").start_takes = Millis(25_000);
-    cluster.request(apply(AppSpec { image: "new".to_owned(), min_ready: Some(Millis(10_000)), ..app("web", 1) }));
+    cluster.request(apply(AppSpec { min_ready: Some(Millis(10_000)), ..app("web", 1) }.with_image("new")));
     let (web, copy) = (cluster.app("web"), (cluster.core.applied(), cluster.core.model().clone()));
     cluster.run(Millis(1_000));
 
@@ -39,7 +39,7 @@ fn a_revision_that_has_passed_since_the_backup_keeps_its_replicas() {
             }
             cluster.request(apply(app("web", replicas)));
             cluster.run(Millis(8_000));
-            cluster.request(apply(AppSpec { image: "new".to_owned(), rollback_after, ..app("web", replicas) }));
+            cluster.request(apply(AppSpec { rollback_after, ..app("web", replicas) }.with_image("new")));
             let (web, copy) = (cluster.app("web"), (cluster.core.applied(), cluster.core.model().clone()));
             cluster.run(Millis(30_000));
             let before = cluster.running(web);
@@ -60,11 +60,9 @@ fn an_app_is_adopted_with_the_revision_that_works() {
     let node = cluster.join("n1", resources(16_000, 16_000), BTreeMap::new());
     let copy = (cluster.core.applied(), cluster.core.model().clone());
     for image in ["good", "on-trial"] {
-        cluster.request(apply(AppSpec {
-            image: image.to_owned(),
-            min_ready: (image != "good").then_some(Millis(600_000)),
-            ..app("web", 2)
-        }));
+        cluster.request(apply(
+            AppSpec { min_ready: (image != "good").then_some(Millis(600_000)), ..app("web", 2) }.with_image(image),
+        ));
         let declared = cluster.core.model().apps[&cluster.app("web")].current.clone();
         cluster.agents.entry(node).or_default().facts.specs.push((declared.digest, *declared.spec));
         cluster.run(Millis(15_000));
@@ -72,7 +70,7 @@ fn an_app_is_adopted_with_the_revision_that_works() {
     restore(&mut cluster, &copy, Config { restored: true, leadership_id: 2, ..Config::default() });
     cluster.request(Request::AdoptOrphan { id: "app/default/web".to_owned() });
     let adopted = &cluster.core.model().apps[&cluster.app("web")];
-    assert_eq!((adopted.current.spec.image.as_str(), adopted.wanted), ("good", 2));
+    assert_eq!((adopted.current.spec.template.main.image.as_str(), adopted.wanted), ("good", 2));
     let orphans = cluster.core.view().cluster().expect("it leads").orphans();
     assert_eq!(orphans.iter().map(|orphan| orphan.id.as_str()).collect::<Vec<_>>(), ["release/default/web/2"]);
 }
@@ -89,7 +87,7 @@ fn adoption_lets_no_further_tenant_call_an_app() {
     ];
     let web = |image: &str, callers: Callers| {
         let allow = callers.iter().map(|caller| (*caller).to_owned()).collect();
-        apply(AppSpec { image: image.to_owned(), allow, ..app("web", 1) })
+        apply(AppSpec { allow, ..app("web", 1) }.with_image(image))
     };
     for (recorded, at_start, expected) in cases {
         let mut cluster = TestCluster::new(Config::default());
@@ -124,13 +122,13 @@ fn a_route_stays_with_the_orphan_that_had_it_last() {
     let node = cluster.join("n1", resources(16_000, 16_000), BTreeMap::new());
     let copy = (cluster.core.applied(), cluster.core.model().clone());
     for name in ["first", "second"] {
-        let mut spec = AppSpec { image: name.to_owned(), ..app(name, 1) };
+        let mut spec = app(name, 1).with_image(name);
         spec.traffic.routes.push(route("moved.example"));
         cluster.request(apply(spec));
         let declared = cluster.core.model().apps[&cluster.app(name)].current.clone();
         cluster.agents.entry(node).or_default().facts.specs.push((declared.digest, *declared.spec));
         cluster.run(Millis(8_000));
-        cluster.request(apply(AppSpec { image: name.to_owned(), ..app(name, 1) }));
+        cluster.request(apply(app(name, 1).with_image(name)));
     }
     restore(&mut cluster, &copy, Config { restored: true, leadership_id: 2, ..Config::default() });
     for (name, routes) in [("first", 0), ("second", 1)] {

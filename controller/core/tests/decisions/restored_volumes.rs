@@ -26,22 +26,15 @@ const SIZE: Bytes = Bytes(32 << 20);
 const LONG: Millis = Millis(60_000);
 
 pub fn db(image: &str) -> AppSpec {
-    let mut spec = AppSpec { image: image.to_owned(), ..app("db", 1) };
-    let volume = VolumeMount {
-        name: "data".to_owned(),
-        path: "/data".to_owned(),
-        size_bytes: SIZE.0,
-        shared: false,
-        read_only: false,
-        no_copy: false,
-    };
-    spec.mounts.volumes.push(volume);
+    let mut spec = app("db", 1).with_image(image);
+    let volume = VolumeMount { name: "data".to_owned(), path: "/data".to_owned(), ..VolumeMount::default() };
+    spec.add_volume(volume, SIZE);
     spec
 }
 
 pub fn shared_db(image: &str) -> AppSpec {
     let mut spec = db(image);
-    spec.mounts.volumes[0].shared = true;
+    spec.template.main.mounts.volumes[0].shared = true;
     spec
 }
 
@@ -202,7 +195,7 @@ fn a_release_keeps_the_old_replica_until_the_new_one_may_start() {
     cluster.wake(AWAY);
     cluster.run(LONG);
     assert!(is_settled(&cluster));
-    assert_eq!(cluster.core.model().apps[&cluster.app("db")].current.spec.image, "two");
+    assert_eq!(cluster.core.model().apps[&cluster.app("db")].current.spec.template.main.image, "two");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::support::app::{app, apply, digest, elastic, resources, route, scale};
 const NODE: NodeId = NodeId(1);
 
 fn with_routes(mut spec: AppSpec, hosts: &[&str]) -> AppSpec {
-    spec.traffic.routes = hosts.iter().map(|host| Route { port: spec.ports[0].port, ..route(host) }).collect();
+    spec.traffic.routes = hosts.iter().map(|host| Route { port: spec.ports()[0].port, ..route(host) }).collect();
     spec
 }
 
@@ -24,7 +24,7 @@ fn release(good: AppSpec, failing: AppSpec) -> TestCluster {
     cluster.agents.entry(NODE).or_default().crashes = Some((digest("new"), Millis(2_000)));
     cluster.request(apply(good));
     cluster.run(Millis(8_000));
-    cluster.request(apply(AppSpec { image: "new".to_owned(), rollback_after: Some(Millis(20_000)), ..failing }));
+    cluster.request(apply(AppSpec { rollback_after: Some(Millis(20_000)), ..failing }.with_image("new")));
     cluster.run(Millis(1_000));
     cluster
 }
@@ -63,9 +63,9 @@ fn a_route_that_another_app_has_taken_stays_with_it() {
     };
     // With another port, the earlier routes stay in use during the trial.
     for port in [80, 8_000] {
-        let ports = vec![Port { port, ..app("web", 1).ports[0].clone() }];
+        let ports = vec![Port { port, ..app("web", 1).ports()[0].clone() }];
         let good = with_routes(app("web", 1), &["kept.example", "taken.example"]);
-        let mut cluster = release(good, with_routes(AppSpec { ports, ..app("web", 1) }, &["kept.example"]));
+        let mut cluster = release(good, with_routes(app("web", 1).with_ports(ports), &["kept.example"]));
         cluster.request(apply(with_routes(AppSpec { tenant: "shop".to_owned(), ..app("api", 1) }, &["taken.example"])));
         cluster.run(Millis(1_000));
         assert_eq!(hosts(&cluster), ["kept.example"]);

@@ -103,7 +103,7 @@ fn an_app_that_is_too_large_ends_nothing_and_does_not_block_a_smaller_one() {
     let mut cluster = cluster_with_room_for(2);
     let least = declare(&mut cluster, "least", |bounds| bounds.min = 1);
     let [idle, small] = ["idle", "small"].map(|name| declare(&mut cluster, name, |_| {}));
-    cluster.request(apply(AppSpec { resources: sized(1_000), ..spec("large", |_| {}) }));
+    cluster.request(apply(spec("large", |_| {}).with_resources(sized(1_000))));
     let large = cluster.app("large");
     assert!(is_served(&mut cluster, idle));
     cluster.hold(NODE, large, 1, 1);
@@ -174,7 +174,7 @@ fn a_trial_keeps_its_place_for_as_long_as_its_startup_check_allows() {
         assert!(is_served(&mut cluster, web));
         cluster.run(Millis(10_000));
         set_never_ready(&mut cluster, true);
-        next.health.startup = Some(startup_check(Millis(100_000)));
+        next.template.main.health.startup = Some(startup_check(Millis(100_000)));
         cluster.request(apply(next));
         cluster.run(Millis(5_000));
         let trial = cluster.running(web);
@@ -195,7 +195,7 @@ fn check_trial_yields(room: u64, max_per_node: Option<u32>) {
     assert!(is_served(&mut cluster, web));
     cluster.run(Millis(10_000));
     set_never_ready(&mut cluster, true);
-    cluster.request(apply(AppSpec { image: "web:2".to_owned(), ..first }));
+    cluster.request(apply(first.with_image("web:2")));
     cluster.run(Millis(5_000));
     let trial = cluster.running(web);
     assert_eq!(trial.len(), 1);
@@ -216,7 +216,7 @@ fn so_does_the_trial_of_an_app_with_a_declared_count() {
     cluster.run(Millis(20_000));
     let good = cluster.running(fixed);
     set_never_ready(&mut cluster, true);
-    cluster.request(apply(AppSpec { image: "fixed:2".to_owned(), ..app("fixed", 1) }));
+    cluster.request(apply(app("fixed", 1).with_image("fixed:2")));
     cluster.run(Millis(35_000));
     set_never_ready(&mut cluster, false);
     assert!(is_served(&mut cluster, late));

@@ -399,12 +399,12 @@ fn declared(app: &bellows_core::model::App) -> String {
 fn set_field<'a>(spec: &mut AppSpec, word: &str, mut next: impl FnMut() -> &'a &'a str) {
     match word {
         "replicas" => spec.scale = Scale::Fixed { replicas: number(next()) as u32 },
-        "cpu" => spec.resources.cpu = CpuMilli(number(next())),
-        "memory" => spec.resources.memory = Bytes(number(next()) << 20),
-        "image" => spec.image = next().to_string(),
+        "cpu" => spec.template.main.resources.cpu = CpuMilli(number(next())),
+        "memory" => spec.template.main.resources.memory = Bytes(number(next()) << 20),
+        "image" => spec.template.main.image = next().to_string(),
         "max-per-node" => spec.max_per_node = Some(number(next()) as u32),
         "drain" => spec.drain_deadline = duration(next()),
-        "stop-after" => spec.on_disconnect = DisconnectPolicy::StopAfter(duration(next())),
+        "stop-after" => spec.template.on_disconnect = DisconnectPolicy::StopAfter(duration(next())),
         "host" => spec.traffic.routes.push(route(next())),
         "limit" => spec.traffic.limit = Some(number(next()) as u32),
         // min max target idle_grace

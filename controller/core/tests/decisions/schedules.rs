@@ -5,7 +5,7 @@ use bellows_core::ids::{AppId, NodeId};
 use bellows_core::input::Request;
 use bellows_core::model::command::{Outcome, OverrideRequest};
 use bellows_types::app::{
-    AppKind, AppSpec, Autoscaling, JobSchedule, JobSpec, Overlap, RequestMatch, Scale, ScalingPolicy, ScheduleWindow,
+    AppSpec, Autoscaling, JobSchedule, JobSpec, Overlap, RequestMatch, Scale, ScalingPolicy, ScheduleWindow,
 };
 use bellows_types::report::ExitStatus;
 use bellows_types::{Millis, Permille, Timestamp};
@@ -100,7 +100,7 @@ fn an_override_survives_a_release_and_a_leader_and_ends_by_itself() {
     set_override(&mut cluster, "web", Some((9, Millis(80_000))));
     assert_eq!(ready_at(&mut cluster, app, 16, 45), 9);
     assert!(matches!(cluster.request(apply(web(1, Vec::new()))), Some(Outcome::App { changed: false, .. })));
-    cluster.request(apply(AppSpec { image: "new".to_owned(), ..web(1, Vec::new()) }));
+    cluster.request(apply(web(1, Vec::new()).with_image("new")));
     assert_eq!(ready_at(&mut cluster, app, 17, 10), 9);
     cluster.elect_leader();
     assert_eq!(ready_at(&mut cluster, app, 17, 55), 9);
@@ -137,7 +137,7 @@ fn no_trial_starts_while_an_override_allows_no_replica() {
     let (mut cluster, app) = cluster_with(web(1, Vec::new()), Millis(200));
     cluster.run(Millis(7_000));
     set_override(&mut cluster, "web", Some((0, Millis(20_000))));
-    cluster.request(apply(AppSpec { image: "new".to_owned(), ..web(1, Vec::new()) }));
+    cluster.request(apply(web(1, Vec::new()).with_image("new")));
     for _ in 0..15 {
         cluster.run(Millis(1_000));
         assert_eq!(cluster.running(app), []);
@@ -150,7 +150,7 @@ fn no_trial_starts_while_an_override_allows_no_replica() {
 fn workers_that_were_stopped_for_a_release_start_with_the_new_revision() {
     let worker = |image: &str| {
         let scale = Scale::Auto(elastic(3, 4, Millis(10_000), vec![ScalingPolicy::Cpu { target: Permille(700) }]));
-        AppSpec { image: image.to_owned(), ports: Vec::new(), scale, ..app("web", 0) }
+        AppSpec { scale, ..app("web", 0) }.with_image(image).with_ports(Vec::new())
     };
     for does_trial_crash in [false, true] {
         let (mut cluster, app) = cluster_with(worker("old"), Millis(200));
@@ -197,10 +197,10 @@ fn times_that_never_come_are_refused_and_rare_ones_accepted() {
             overlap: Overlap::Skip,
             skips_missed: true,
         };
-        let kind = AppKind::Job(JobSpec { schedule: Some(schedule), ..JobSpec::default() });
+        let rules = JobSpec { schedule: Some(schedule), ..JobSpec::default() };
         let plain = ScheduleWindow { time_zone, ..window(10, 20, Some(1), None) };
         for spec in [
-            AppSpec { kind, ..crate::jobs::job(0, None) },
+            crate::jobs::job(0, None).with_job(rules),
             web(0, vec![ScheduleWindow { start: cron.to_owned(), ..plain.clone() }]),
             web(0, vec![ScheduleWindow { end: cron.to_owned(), ..plain }]),
         ] {

@@ -80,7 +80,9 @@ fn a_new_leader_and_a_new_revision_know_how_long_requests_take() {
         cluster.forward(node, web, 0, totals);
         cluster.elect_leader();
         cluster.run(Millis(5_000));
-        cluster.request(apply(AppSpec { image_digest: format!("sha256:{:064x}", 2), ..spec(0) }));
+        cluster.request(apply(
+            spec(0).with_template(|template| template.main.image_digest = format!("sha256:{:064x}", 2)),
+        ));
         cluster.run(Millis(60_000));
         cluster.hold(node, web, 48, 48);
         cluster.run(Millis(100));

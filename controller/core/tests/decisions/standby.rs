@@ -118,7 +118,7 @@ fn release_that_lowers_max_per_node_ends_the_standby_replicas_in_its_way() {
         let (mut cluster, web) = cluster_with(20, policy);
         let old = cluster.running(web);
         let mut changed = AppSpec { max_per_node: Some(most), ..spec("web", policy) };
-        changed.env.insert("VERSION".to_owned(), "2".to_owned());
+        changed.template.main.env.insert("VERSION".to_owned(), "2".to_owned());
         cluster.request(apply(changed));
         cluster.run(Millis(120_000));
         let text = explanation(&cluster, web);
@@ -179,7 +179,7 @@ fn a_release_replaces_the_standby_and_a_policy_change_does_not() {
     let mode = |one: &FakeReplica| one.report.standby.as_ref().map(|standby| standby.terms.mode);
     assert!(replicas(&cluster, web).all(|one| mode(one) == Some(StandbyMode::Frozen)));
 
-    cluster.request(apply(AppSpec { image: "new".to_owned(), ..spec("web", |_| {}) }));
+    cluster.request(apply(spec("web", |_| {}).with_image("new")));
     cluster.run(Millis(60_000));
     assert_eq!(counts(&cluster, web), (0, 2));
     assert!(replicas(&cluster, web).all(|one| one.report.digest == digest("new")));
@@ -190,7 +190,7 @@ fn the_standby_is_filled_soon_after_a_trial_that_took_its_room() {
     let (mut cluster, web) = cluster_with(2, |bounds| (bounds.max, bounds.standby.replicas) = (9, 9));
     assert_eq!(counts(&cluster, web), (0, 9));
     let unchanged = spec("web", |bounds| (bounds.max, bounds.standby.replicas) = (9, 9));
-    cluster.request(apply(AppSpec { image: "new".to_owned(), ..unchanged }));
+    cluster.request(apply(unchanged.with_image("new")));
     cluster.run(Millis(25_000));
     assert!(counts(&cluster, web).1 > 1 && replicas(&cluster, web).all(|one| one.report.digest == digest("new")));
 }
@@ -199,7 +199,7 @@ fn the_standby_is_filled_soon_after_a_trial_that_took_its_room() {
 fn a_release_that_crashes_leaves_a_standby_of_the_working_revision() {
     let (mut cluster, web) = cluster_with(20, |_| {});
     cluster.agents.get_mut(&NODE).expect("it joined").crashes = Some((digest("new"), Millis(300)));
-    cluster.request(apply(AppSpec { image: "new".to_owned(), ..spec("web", |_| {}) }));
+    cluster.request(apply(spec("web", |_| {}).with_image("new")));
     cluster.run(Millis(120_000));
     let kept = replicas(&cluster, web).filter(|one| one.standby_state() == Some(SwappedOut));
     assert_eq!(kept.map(|one| one.report.digest).collect::<Vec<_>>(), [digest("busybox"); 2]);
@@ -275,7 +275,7 @@ fn an_idle_replica_gives_its_room_to_another_app_by_going_into_standby() {
     cluster.run(Millis(10_000));
     assert_eq!(counts(&cluster, web), (1, 0));
 
-    cluster.request(apply(AppSpec { resources: resources(500, 300), ..app("large", 1) }));
+    cluster.request(apply(app("large", 1).with_resources(resources(500, 300))));
     cluster.run(Millis(30_000));
     assert_eq!((counts(&cluster, cluster.app("large")), counts(&cluster, web)), ((1, 0), (0, 1)));
     assert_eq!(cluster.running(web), [id]);
@@ -304,7 +304,7 @@ fn a_start_ends_standby_replicas_beside_a_busy_one() {
     set_state(&mut cluster, before[0], Awake);
     cluster.set_in_flight(1, |one| one.report.id == before[0]);
     cluster.run(Millis(100));
-    cluster.request(apply(AppSpec { resources: resources(500, 250), ..app("large", 1) }));
+    cluster.request(apply(app("large", 1).with_resources(resources(500, 250))));
     cluster.run(Millis(1_000));
     assert_eq!((counts(&cluster, cluster.app("large")), counts(&cluster, web)), ((1, 0), (1, 0)));
 }
@@ -337,7 +337,7 @@ fn the_agent_measures_a_replica_that_has_started_cold_once_it_uses_more_than_it_
 fn a_replica_with_a_volume_is_not_ended_for_its_own_wake() {
     let (mut cluster, _) = cluster_with(20, |bounds| bounds.standby.replicas = 0);
     let with_standby = spec("db", |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
-    apply_with_new_volume(&mut cluster, AppSpec { mounts: db("busybox").mounts, ..with_standby });
+    apply_with_new_volume(&mut cluster, with_standby.with_mounts_of(&db("busybox")));
     cluster.run(Millis(20_000));
     let (db, idle) = (cluster.app("db"), add_idle_app(&mut cluster, "idle"));
     let id = delay_wake(&mut cluster, db, NoRoom);
@@ -366,13 +366,13 @@ fn requests_are_held_longer_while_room_is_freed_for_their_wake() {
 fn requests_are_held_longer_while_a_swapped_out_writer_stops_for_a_release() {
     let (mut cluster, _) = cluster_with(20, |bounds| bounds.standby.replicas = 0);
     let mut old = spec("db", |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
-    old.mounts = db("busybox").mounts;
+    old = old.with_mounts_of(&db("busybox"));
     (old.traffic.hold.time, old.traffic.hold.covers_start) = (Millis(10_000), true);
     apply_with_new_volume(&mut cluster, old.clone());
     cluster.run(Millis(20_000));
     let db = cluster.app("db");
     cluster.agents.get_mut(&NODE).expect("it joined").stop_takes = Millis(20_000);
-    cluster.request(apply(AppSpec { image: "new".to_owned(), ..old }));
+    cluster.request(apply(old.with_image("new")));
     cluster.run(Millis(1_000));
     cluster.hold(NODE, db, 1, 1);
     cluster.run(Millis(2_000));
@@ -388,7 +388,7 @@ fn requests_are_held_longer_while_a_stop_frees_the_only_place_of_max_per_node() 
     cluster.run(Millis(20_000));
     let shop = cluster.app("shop");
     cluster.agents.get_mut(&NODE).expect("it joined").stop_takes = Millis(20_000);
-    cluster.request(apply(AppSpec { image: "new".to_owned(), ..old }));
+    cluster.request(apply(old.with_image("new")));
     cluster.run(Millis(1_000));
     cluster.hold(NODE, shop, 1, 1);
     cluster.run(Millis(2_000));

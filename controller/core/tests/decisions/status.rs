@@ -80,7 +80,7 @@ fn the_replacement_of_a_replica_that_kept_crashing_is_not_settled_at_once() {
 #[test]
 fn an_app_is_not_settled_while_its_trial_waits() {
     let mut cluster = running(app("web", 1));
-    cluster.request(apply(AppSpec { resources: resources(8_000, 64), ..app("web", 1) }));
+    cluster.request(apply(app("web", 1).with_resources(resources(8_000, 64))));
     cluster.run(Millis(2_000));
     assert!(!is_settled(&cluster));
 }
@@ -99,7 +99,8 @@ fn throttling_is_shown_while_it_is_high() {
 #[test]
 fn usage_sums_the_replicas_of_nodes_that_are_not_lost() {
     let mut spec = app("web", 2);
-    (spec.limits.cpu_limit, spec.limits.memory_limit) = (Some(CpuMilli(1_500)), Some(Bytes(256 << 20)));
+    (spec.template.main.limits.cpu_limit, spec.template.main.limits.memory_limit) =
+        (Some(CpuMilli(1_500)), Some(Bytes(256 << 20)));
     let mut cluster = running(spec);
     let replicas = cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut());
     for (replica, (used, throttled)) in replicas.zip([(resources(900, 10), 400), (resources(100, 70), 0)]) {
@@ -167,7 +168,7 @@ fn a_restart_for_lack_of_memory_is_shown_for_a_while_also_by_a_new_leader() {
 
 #[test]
 fn a_slow_start_is_no_trouble_at_first() {
-    let release = AppSpec { image: "next".to_owned(), ..app("web", 1) };
+    let release = app("web", 1).with_image("next");
     for (spec, kind) in [(app("web", 2), TroubleKind::FailingChecks), (release, TroubleKind::StuckRelease)] {
         let mut cluster = running(app("web", 1));
         cluster.agents.values_mut().for_each(|agent| agent.never_ready = true);
@@ -201,7 +202,7 @@ fn a_memory_target_below_what_an_idle_replica_uses_adds_no_replicas() {
         let mut cluster = running(spec.clone());
         for permille in [idle_permille, 1_500] {
             change_report(&mut cluster, |report| {
-                report.used.memory = Bytes(spec.resources.memory.0 * permille / 1_000)
+                report.used.memory = Bytes(spec.resources().memory.0 * permille / 1_000)
             });
             cluster.run(Millis(3_000));
         }
@@ -209,7 +210,7 @@ fn a_memory_target_below_what_an_idle_replica_uses_adds_no_replicas() {
         assert_eq!(is_explained(&cluster, "raise `resources.memory`"), !has_grown);
         // The added replicas come to use as much, although they are idle.
         for _ in 0..15 {
-            change_report(&mut cluster, |report| report.used.memory = Bytes(spec.resources.memory.0 * 3 / 2));
+            change_report(&mut cluster, |report| report.used.memory = Bytes(spec.resources().memory.0 * 3 / 2));
             cluster.run(Millis(1_000));
         }
         assert_eq!(row(&cluster).wanted, 1);

@@ -18,8 +18,8 @@ const TIME_FOR_JOB: Millis = Millis(600_000);
 /// With metrics, with metrics and a port, and with neither.
 fn kinds_of_worker() -> [AppSpec; 3] {
     let with_metrics = worker(MetricSource::Pushed { max_age: TIME_FOR_JOB }, None);
-    let with_port = AppSpec { ports: app("web", 0).ports, ..with_metrics.clone() };
-    [with_metrics, with_port, AppSpec { ports: Vec::new(), drain_deadline: TIME_FOR_JOB, ..app("worker", 1) }]
+    let with_port = with_metrics.clone().with_ports(app("web", 0).template.network.ports);
+    [with_metrics, with_port, AppSpec { drain_deadline: TIME_FOR_JOB, ..app("worker", 1) }.with_ports(Vec::new())]
 }
 
 /// Returns a cluster whose only worker runs on the first node, and needs five minutes for its job.
@@ -95,7 +95,7 @@ fn a_job_is_ended_at_the_deadline_of_a_drain_only_if_that_still_applies() {
 fn the_deadline_applies_to_a_worker_that_was_stopping_before_the_drain() {
     for spec in kinds_of_worker() {
         let (mut cluster, replica) = cluster_with(spec.clone());
-        cluster.request(apply(AppSpec { image: "new".to_owned(), ..spec }));
+        cluster.request(apply(spec.with_image("new")));
         cluster.run(Millis(15_000));
         assert!(may_finish_job(&cluster, replica));
         drain(&mut cluster, Millis(5_000));
@@ -301,7 +301,7 @@ fn a_release_does_not_shorten_the_stop_grace_of_the_program_that_it_replaces() {
             let (mut cluster, replica) = cluster_with(spec(first));
             cluster.set_in_flight(requests, |_| true);
             cluster.request(apply(spec(changed)));
-            cluster.request(apply(AppSpec { image: "new".to_owned(), ..spec(released) }));
+            cluster.request(apply(spec(released).with_image("new")));
             cluster.run(Millis(10_000));
             assert_eq!(cluster.agents[&DRAINED].replicas[&replica].kill_after, Some(Millis(expected * 1_000)));
         }
@@ -311,7 +311,7 @@ fn a_release_does_not_shorten_the_stop_grace_of_the_program_that_it_replaces() {
 #[test]
 fn an_old_replica_keeps_its_stop_grace_when_its_app_is_removed_in_a_release() {
     let (mut cluster, replica) = cluster_with(AppSpec { stop_grace: Millis(60_000), ..app("worker", 1) });
-    cluster.request(apply(AppSpec { image: "new".to_owned(), ..app("worker", 1) }));
+    cluster.request(apply(app("worker", 1).with_image("new")));
     cluster.request(remove("worker"));
     cluster.run(Millis(3_000));
     assert_eq!(cluster.agents[&DRAINED].replicas[&replica].kill_after, Some(Millis(60_000)));
@@ -322,7 +322,7 @@ fn a_raised_stop_grace_names_the_stops_for_which_it_needs_a_restart() {
     for (on_disconnect, is_named) in
         [(DisconnectPolicy::KeepRunning, false), (DisconnectPolicy::StopAfter(Millis(60_000)), true)]
     {
-        let spec = AppSpec { on_disconnect, ..app("worker", 1) };
+        let spec = app("worker", 1).with_template(|template| template.on_disconnect = on_disconnect);
         let (cluster, _) = cluster_with(spec.clone());
         let request = apply(AppSpec { stop_grace: Millis(60_000), ..spec });
         let admitted =

@@ -15,20 +15,7 @@ fn spec() -> AppSpec {
     AppSpec {
         name: "web".to_owned(),
         tenant: "default".to_owned(),
-        image: "web".to_owned(),
-        image_digest: String::new(),
-        command: Vec::new(),
-        args: Vec::new(),
-        env: BTreeMap::new(),
-        resources: Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) },
-        limits: ReplicaLimits {
-            processes: 10,
-            scratch: Bytes(1 << 20),
-            log: Bytes(1 << 20),
-            ..ReplicaLimits::default()
-        },
         scale: Scale::Fixed { replicas: 1 },
-        ports: Vec::new(),
         stop_grace: Millis(1_000),
         drain_deadline: Millis(1_000),
         constraints: Vec::new(),
@@ -36,6 +23,17 @@ fn spec() -> AppSpec {
         max_per_node: None,
         ..AppSpec::default()
     }
+    .with_image("web")
+    .with_resources(Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) })
+    .with_ports(Vec::new())
+    .with_template(|template| {
+        template.main.image_digest = String::new();
+        template.main.command = Vec::new();
+        template.main.args = Vec::new();
+        template.main.env = BTreeMap::new();
+        template.main.limits =
+            ReplicaLimits { processes: 10, scratch: Bytes(1 << 20), log: Bytes(1 << 20), ..ReplicaLimits::default() };
+    })
 }
 
 /// Returns an autoscaling policy with one change.
@@ -90,30 +88,30 @@ type Case = (&'static str, Box<dyn Fn(&mut AppSpec)>);
 /// A field, its bounds and its setter.
 const VALUES: [(&str, Bounds, Put); 20] = [
     ("replicas", bounds::REPLICAS, |spec, value| spec.scale = Scale::Fixed { replicas: narrow(value) }),
-    ("resources.cpu", bounds::CPU_MILLI, |spec, value| spec.resources.cpu = CpuMilli(value)),
-    ("resources.memory", bounds::MEMORY_BYTES, |spec, value| spec.resources.memory = Bytes(value)),
-    ("resources.processes", bounds::PROCESSES, |spec, value| spec.limits.processes = narrow(value)),
-    ("resources.scratch", bounds::SCRATCH_BYTES, |spec, value| spec.limits.scratch = Bytes(value)),
-    ("resources.log", bounds::LOG_BYTES, |spec, value| spec.limits.log = Bytes(value)),
+    ("resources.cpu", bounds::CPU_MILLI, |spec, value| spec.template.main.resources.cpu = CpuMilli(value)),
+    ("resources.memory", bounds::MEMORY_BYTES, |spec, value| spec.template.main.resources.memory = Bytes(value)),
+    ("resources.processes", bounds::PROCESSES, |spec, value| spec.template.main.limits.processes = narrow(value)),
+    ("resources.scratch", bounds::SCRATCH_BYTES, |spec, value| spec.template.main.limits.scratch = Bytes(value)),
+    ("resources.log", bounds::LOG_BYTES, |spec, value| spec.template.main.limits.log = Bytes(value)),
     ("stop_grace", bounds::STOP_GRACE_MS, |spec, value| spec.stop_grace = Millis(value)),
     ("drain_deadline", bounds::DRAIN_DEADLINE_MS, |spec, value| spec.drain_deadline = Millis(value)),
     ("when_cut_off.stop_after", bounds::STOP_AFTER_MS, |spec, value| {
-        spec.on_disconnect = DisconnectPolicy::StopAfter(Millis(value));
+        spec.template.on_disconnect = DisconnectPolicy::StopAfter(Millis(value));
     }),
     ("health.readiness.initial_delay", bounds::CHECK_DELAY_MS, |spec, value| {
-        spec.health = readiness(|check| check.initial_delay = Millis(value));
+        spec.template.main.health = readiness(|check| check.initial_delay = Millis(value));
     }),
     ("health.readiness.period", bounds::CHECK_PERIOD_MS, |spec, value| {
-        spec.health = readiness(|check| check.period = Millis(value));
+        spec.template.main.health = readiness(|check| check.period = Millis(value));
     }),
     ("health.readiness.timeout", bounds::CHECK_TIMEOUT_MS, |spec, value| {
-        spec.health = readiness(|check| check.timeout = Millis(value));
+        spec.template.main.health = readiness(|check| check.timeout = Millis(value));
     }),
     ("health.readiness.success_threshold", bounds::CHECK_THRESHOLD, |spec, value| {
-        spec.health = readiness(|check| check.success_threshold = narrow(value));
+        spec.template.main.health = readiness(|check| check.success_threshold = narrow(value));
     }),
     ("health.readiness.failure_threshold", bounds::CHECK_THRESHOLD, |spec, value| {
-        spec.health = readiness(|check| check.failure_threshold = narrow(value));
+        spec.template.main.health = readiness(|check| check.failure_threshold = narrow(value));
     }),
     ("max_per_node", bounds::PER_NODE, |spec, value| spec.max_per_node = Some(narrow(value))),
     ("spread.max_skew", bounds::SKEW, |spec, value| {
@@ -165,27 +163,32 @@ fn invalid_texts_are_rejected() {
         ("name", Box::new(|spec| spec.name = "Web".to_owned())),
         ("name", Box::new(|spec| spec.name = "a".repeat(64))),
         ("tenant", Box::new(|spec| spec.tenant = String::new())),
-        ("image", Box::new(|spec| spec.image = String::new())),
-        ("env", Box::new(|spec| drop(spec.env.insert("A=B".to_owned(), String::new())))),
-        ("command", Box::new(|spec| spec.args.push("a\0b".to_owned()))),
+        ("image", Box::new(|spec| spec.template.main.image = String::new())),
+        ("env", Box::new(|spec| drop(spec.template.main.env.insert("A=B".to_owned(), String::new())))),
+        ("command", Box::new(|spec| spec.template.main.args.push("a\0b".to_owned()))),
         (
             "health.readiness.exec",
-            Box::new(|spec| spec.health = readiness(|c| c.action = CheckAction::Exec { command: Vec::new() })),
+            Box::new(|spec| {
+                spec.template.main.health = readiness(|c| c.action = CheckAction::Exec { command: Vec::new() })
+            }),
         ),
-        ("health.readiness.tcp", Box::new(|spec| spec.health = readiness(|c| c.action = CheckAction::Tcp { port: 0 }))),
-        ("health.readiness.http.path", Box::new(|spec| spec.health = http_check("a", "X-A"))),
-        ("health.readiness.http.headers", Box::new(|spec| spec.health = http_check("/", "X A"))),
+        (
+            "health.readiness.tcp",
+            Box::new(|spec| spec.template.main.health = readiness(|c| c.action = CheckAction::Tcp { port: 0 })),
+        ),
+        ("health.readiness.http.path", Box::new(|spec| spec.template.main.health = http_check("a", "X-A"))),
+        ("health.readiness.http.headers", Box::new(|spec| spec.template.main.health = http_check("/", "X A"))),
         (
             "health.liveness.success_threshold",
             Box::new(|spec| {
                 let check = HealthCheck { success_threshold: 2, ..checked_by(CheckAction::Tcp { port: 80 }) };
-                spec.health = HealthChecks { liveness: Some(check), ..HealthChecks::default() };
+                spec.template.main.health = HealthChecks { liveness: Some(check), ..HealthChecks::default() };
             }),
         ),
-        ("ports[0]", Box::new(move |spec| spec.ports = vec![port("", 0)])),
-        ("ports[1]", Box::new(move |spec| spec.ports = vec![port("a", 1), port("b", 1)])),
-        ("ports[1]", Box::new(move |spec| spec.ports = vec![port("a", 1), port("a", 2)])),
-        ("ports[0]", Box::new(move |spec| spec.ports = vec![port("A_B", 1)])),
+        ("ports[0]", Box::new(move |spec| spec.template.network.ports = vec![port("", 0)])),
+        ("ports[1]", Box::new(move |spec| spec.template.network.ports = vec![port("a", 1), port("b", 1)])),
+        ("ports[1]", Box::new(move |spec| spec.template.network.ports = vec![port("a", 1), port("a", 2)])),
+        ("ports[0]", Box::new(move |spec| spec.template.network.ports = vec![port("A_B", 1)])),
         (
             "constraints[0]",
             Box::new(move |spec| spec.constraints = vec![constraint("", ConstraintOperator::Exists, &[])]),
@@ -217,7 +220,12 @@ fn standby_is_refused_where_it_cannot_work() {
         let standby = StandbyPolicy { replicas, mode, warm_up_path: path.map(str::to_owned) };
         let mut spec =
             AppSpec { scale: elastic(|policy| (policy.max, policy.standby) = (3, standby.clone())), ..spec() };
-        spec.ports.push(Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http, proxy_protocol: false });
+        spec.template.network.ports.push(Port {
+            name: "http".to_owned(),
+            port: 80,
+            protocol: Protocol::Http,
+            proxy_protocol: false,
+        });
         change(&mut spec);
         spec.validate().err().into_iter().flatten().map(|fault| fault.field).collect::<Vec<_>>()
     };
@@ -225,19 +233,15 @@ fn standby_is_refused_where_it_cannot_work() {
     assert_eq!(faults(3, frozen, Some("/"), |_| {}), [""; 0]);
     assert_eq!(faults(4, running, None, |_| {}), ["policy.standby"]);
     assert_eq!(faults(0, frozen, Some("/"), |_| {}), ["policy.standby_mode", "policy.warm_up"]);
-    assert_eq!(faults(1, running, None, |spec| spec.ports.clear()), ["policy.standby"]);
+    assert_eq!(faults(1, running, None, |spec| spec.template.network.ports.clear()), ["policy.standby"]);
     assert_eq!(faults(1, running, Some("/ HTTP/1.1\r\n"), |_| {}), ["policy.warm_up.path"]);
-    assert_eq!(faults(1, running, Some("/"), |spec| spec.ports[0].protocol = Protocol::Tcp), ["policy.warm_up"]);
+    assert_eq!(
+        faults(1, running, Some("/"), |spec| spec.template.network.ports[0].protocol = Protocol::Tcp),
+        ["policy.warm_up"]
+    );
     let add_volume: fn(&mut AppSpec) = |spec| {
         let (name, path) = ("data".to_owned(), "/data".to_owned());
-        spec.mounts.volumes.push(VolumeMount {
-            name,
-            path,
-            size_bytes: 1 << 30,
-            shared: false,
-            read_only: false,
-            no_copy: false,
-        });
+        spec.add_volume(VolumeMount { name, path, ..VolumeMount::default() }, Bytes(1 << 30));
     };
     assert!(faults(2, running, None, add_volume).contains(&"policy.standby".to_owned()));
     assert!(!faults(1, running, None, add_volume).contains(&"policy.standby".to_owned()));

@@ -158,8 +158,9 @@ impl PageView<'_> {
         let signals = &signals.iter().map(|row| row.signal.clone()).collect::<Vec<_>>();
         let points = &self.timeline(app.id, &[], self.range().1);
         let suggested = suggest_resources(&self.timeline(app.id, &[], DAY_MS));
-        let declared = app.current.spec.resources;
-        let current = CurrentResources { declared, limits: &app.current.spec.limits, signals, lacks_memory };
+        let declared = app.current.spec.resources();
+        let current =
+            CurrentResources { declared, limits: &app.current.spec.template.main.limits, signals, lacks_memory };
         let body = html! {
             div.card {
                 div.grid { (charts::cpu(points)) (charts::memory(points)) }

@@ -27,7 +27,7 @@ impl PageView<'_> {
                     p { strong { "Revision " (one.number.0) } " " (state(app, one)) }
                     p.quiet {
                         @if let Some(before) = history.get(index + 1) { "changed " (changes(before, one)) "; " }
-                        "image " (link("image", &one.spec.image)) ", by " (one.by)
+                        "image " (link("image", &one.spec.template.main.image)) ", by " (one.by)
                     }
                     (requests(outcomes))
                 }

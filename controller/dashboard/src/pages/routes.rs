@@ -106,7 +106,7 @@ fn list_routes(core: &Core, grant: &Grant, app: Option<AppId>) -> Vec<ListedRout
             core.view().certificates_of(app).into_iter().map(|row| (row.scope.clone(), row)).collect();
         listed.extend(app.published_routes().iter().map(|route| ListedRoute {
             route: route.clone(),
-            protocol: route.protocol(&spec.ports).or(route.protocol(&app.serving().spec.ports)),
+            protocol: route.protocol(spec.ports()).or(route.protocol(app.serving().spec.ports())),
             app: object_key(&spec.tenant, &spec.name),
             ready: demand.ready,
             wanted: demand.wanted,

@@ -57,8 +57,8 @@ fn needed_on(
         Some(core.view().revisions_on(node, app)).filter(|revisions| !revisions.is_empty()).ok_or_else(denied)?;
     let mut seen = BTreeSet::new();
     let mounts =
-        revisions.iter().flat_map(|revision| &revision.spec.mounts.secrets).filter(|mount| seen.insert(mount.version));
-    let keys = mounts.map(|mount| (object_key(&request.tenant, &mount.name), mount.version));
+        revisions.iter().flat_map(|revision| revision.spec.secrets()).filter(|(_, version)| seen.insert(*version));
+    let keys = mounts.map(|(mount, version)| (object_key(&request.tenant, &mount.name), version));
     Ok((
         app.id,
         keys.filter_map(|(key, version)| core.model().secret_version(&key, version).cloned().map(|found| (key, found)))

@@ -5,7 +5,7 @@ use bellows_core::model::command::{AppDeclaration, Change};
 use bellows_core::model::rollout::RolloutPhase;
 use bellows_core::model::runs::*;
 use bellows_types::app::{
-    AppKind, AppNames, Autoscaling, BeforeRelease, CanaryStep, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits,
+    AppKind, Autoscaling, BeforeRelease, CanaryStep, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits,
     RunOptions, Scale,
 };
 use bellows_types::{AppId, AppSpec, Millis, Permille, RevisionNumber, Timestamp};
@@ -25,11 +25,13 @@ fn limits() -> impl Strategy<Value = RunLimits> {
 pub(super) fn spec_fields() -> BoxedStrategy<AppSpec> {
     let schedule = (text(), word(), select(vec![Overlap::Skip, Overlap::Allow, Overlap::Replace]), any::<bool>())
         .prop_map(|(cron, time_zone, overlap, skips_missed)| JobSchedule { cron, time_zone, overlap, skips_missed });
-    let kind = prop_oneof![
-        Just(AppKind::Service),
-        (limits(), of(schedule)).prop_map(|(limits, schedule)| AppKind::Job(JobSpec { limits, schedule })),
+    let run = |(limits, is_interactive)| AppKind::Run(RunOptions { limits, is_interactive });
+    let of_kind = prop_oneof![
+        Just(AppSpec::default()),
+        (limits(), of(schedule))
+            .prop_map(|(limits, schedule)| AppSpec::default().with_job(JobSpec { limits, schedule })),
         (limits(), any::<bool>())
-            .prop_map(|(limits, is_interactive)| AppKind::Run(RunOptions { limits, is_interactive })),
+            .prop_map(move |all| AppSpec::default().with_template(|template| template.kind = run(all))),
     ];
     let before = (vec(text(), 0..2), vec(text(), 0..2), limits()).prop_map(|(command, args, limits)| BeforeRelease {
         command,
@@ -38,22 +40,22 @@ pub(super) fn spec_fields() -> BoxedStrategy<AppSpec> {
     });
     let step = any::<(u32, Option<u64>)>()
         .prop_map(|(share, duration)| CanaryStep { share: Permille(share), duration: duration.map(Millis) });
-    let release = (any::<(bool, bool)>(), vec(word(), 0..3), of(before), vec(step, 0..3)).prop_map(
-        |((recreates, ignores_errors), depends_on, before, canary)| ReleaseRules {
+    let release = (any::<(bool, bool)>(), vec(word(), 0..3), vec(step, 0..3)).prop_map(
+        |((recreates, ignores_errors), depends_on, canary)| ReleaseRules {
             recreates,
             depends_on,
-            before,
             canary,
             ignores_errors,
+            only_started: Vec::new(),
         },
     );
-    let names = (of(word()), vec(word(), 0..3), any::<bool>()).prop_map(|(project, aliases, all_ports)| AppNames {
-        project,
-        aliases,
-        all_ports,
-    });
-    (kind, release, names)
-        .prop_map(|(kind, release, names)| AppSpec { kind, release, names, ..AppSpec::default() })
+    (of_kind, release, of(before), of(word()), vec(word(), 0..3), any::<bool>())
+        .prop_map(|(mut spec, release, before, project, aliases, all_ports)| {
+            spec.template.before_release = before;
+            spec.template.project = project;
+            spec.template.network.all_ports = all_ports;
+            AppSpec { release, aliases, ..spec }
+        })
         .boxed()
 }
 

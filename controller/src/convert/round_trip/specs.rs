@@ -140,15 +140,9 @@ fn disk_rates() -> impl Strategy<Value = DiskRates> {
 
 fn security() -> impl Strategy<Value = SecurityOptions> {
     let names = || vec(word(), 0..3);
-    (any::<bool>(), [names(), names(), names(), names()]).prop_map(
-        |(egress, [drop_capabilities, deny_calls, add_capabilities, add_calls])| SecurityOptions {
-            egress,
-            drop_capabilities,
-            deny_calls,
-            add_capabilities,
-            add_calls,
-        },
-    )
+    [names(), names(), names(), names()].prop_map(|[drop_capabilities, deny_calls, add_capabilities, add_calls]| {
+        SecurityOptions { drop_capabilities, deny_calls, add_capabilities, add_calls }
+    })
 }
 
 fn container() -> impl Strategy<Value = ContainerOptions> {
@@ -202,44 +196,49 @@ pub(super) fn spec() -> impl Strategy<Value = Box<AppSpec>> {
                 traffic,
                 (security, container),
             ) = times;
-            Box::new(AppSpec {
-                name,
-                tenant,
-                image,
-                image_manifests: super::manifests(&image_digest),
-                image_digest,
-                command,
-                args,
-                env,
-                resources,
-                limits: ReplicaLimits {
-                    cpu_weight,
-                    cpu_limit: cpu_limit.map(CpuMilli),
-                    no_cpu_limit: processes % 2 == 1,
-                    scratch_on_disk: processes % 3 == 1,
-                    memory_limit: memory_limit.map(Bytes),
+            Box::new(
+                AppSpec {
+                    name,
+                    tenant,
+                    scale,
                     measures_memory: processes % 2 == 1,
-                    processes,
-                    scratch: Bytes(scratch),
-                    log: Bytes(log),
-                    disk_rates,
-                },
-                scale,
-                ports,
-                stop_grace: Millis(stop_grace),
-                drain_deadline: Millis(drain_deadline),
-                min_ready: min_ready.map(Millis),
-                rollback_after: rollback_after.map(Millis),
-                constraints,
-                spread,
-                max_per_node,
-                on_disconnect,
-                traffic,
-                health,
-                security,
-                container,
-                ..rest
-            })
+                    stop_grace: Millis(stop_grace),
+                    drain_deadline: Millis(drain_deadline),
+                    min_ready: min_ready.map(Millis),
+                    rollback_after: rollback_after.map(Millis),
+                    constraints,
+                    spread,
+                    max_per_node,
+                    traffic,
+                    ..rest
+                }
+                .with_image(image)
+                .with_resources(resources)
+                .with_ports(ports)
+                .with_template(|template| {
+                    template.main.image_manifests = super::manifests(&image_digest);
+                    template.main.image_digest = image_digest;
+                    template.main.command = command;
+                    template.main.args = args;
+                    template.main.env = env;
+                    template.main.limits = ReplicaLimits {
+                        cpu_weight,
+                        cpu_limit: cpu_limit.map(CpuMilli),
+                        no_cpu_limit: processes % 2 == 1,
+                        scratch_on_disk: processes % 3 == 1,
+                        memory_limit: memory_limit.map(Bytes),
+                        processes,
+                        scratch: Bytes(scratch),
+                        log: Bytes(log),
+                        disk_rates,
+                    };
+                    template.network.egress = processes % 2 == 0;
+                    template.on_disconnect = on_disconnect;
+                    template.main.health = health;
+                    template.main.security = security;
+                    template.main.options = container;
+                }),
+            )
         },
     )
 }

@@ -49,7 +49,7 @@ impl AppSpec {
             );
             validator.reject("allow", problem, "use a tenant with another name");
         }
-        for (index, EgressRule { to, ports }) in self.egress_to.iter().enumerate() {
+        for (index, EgressRule { to, ports }) in self.template.network.egress_to.iter().enumerate() {
             let field = format!("egress[{index}]");
             validator.require(
                 parse_range(to).is_some(),
@@ -59,7 +59,8 @@ impl AppSpec {
             );
             ports.iter().for_each(|port| validator.require_range(bounds::PORT, &field, (*port).into(), number));
         }
-        if let Some(index) = self.ports.iter().position(|port| port.proxy_protocol && port.protocol != Protocol::Tcp) {
+        if let Some(index) = self.ports().iter().position(|port| port.proxy_protocol && port.protocol != Protocol::Tcp)
+        {
             validator.reject(
                 &format!("ports[{index}].proxy_protocol"),
                 "needs `protocol: tcp`",

@@ -40,7 +40,7 @@ impl AppSpec {
             "list the steps from the smallest share to the largest",
         );
         validator.require(
-            !self.mounts.has_one_writer(),
+            !self.template.main.mounts.has_one_writer(),
             "canary",
             "runs two revisions at once, but the app has a volume for one writer",
             "remove `canary`",

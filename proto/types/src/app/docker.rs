@@ -19,8 +19,6 @@ pub struct DockerRules {
     pub timing: CheckTiming,
     /// The image's TCP ports. The controller sets them.
     pub exposed_ports: Vec<u16>,
-    /// Those of `depends_on` that only have to run, whatever their health.
-    pub only_started: Vec<String>,
 }
 
 /// Stored in the agents' journals: a renamed variant or field needs `#[serde(rename)]` with its old name.
@@ -75,21 +73,21 @@ impl DockerState {
 impl AppSpec {
     /// Returns the declared ports and those that the image exposes.
     pub fn known_ports(&self) -> impl Iterator<Item = u16> {
-        let exposed = self.like_docker.iter().flat_map(|rules| &rules.exposed_ports);
-        self.ports.iter().map(|port| port.port).chain(exposed.copied())
+        let exposed = self.template.like_docker.iter().flat_map(|rules| &rules.exposed_ports);
+        self.ports().iter().map(|port| port.port).chain(exposed.copied())
     }
 
     pub(super) fn validate_docker_rules(&self, validator: &mut Validator) {
-        let Some(rules) = &self.like_docker else { return };
-        let is_plain = self.kind == AppKind::Service
+        let Some(rules) = &self.template.like_docker else { return };
+        let is_plain = self.template.kind == AppKind::Service
             && matches!(self.scale, Scale::Fixed { .. })
-            && self.health.startup.is_none()
-            && self.health.liveness.is_none();
+            && self.template.main.health.startup.is_none()
+            && self.template.main.health.liveness.is_none();
         let problem = "is only for services without a `policy`, whose only check is `readiness`";
         validator.require(is_plain, "like_docker", problem, "remove it");
         validator.require(
-            rules.only_started.len() <= self.release.depends_on.len()
-                && rules.only_started.iter().all(|name| self.release.depends_on.contains(name)),
+            self.release.only_started.len() <= self.release.depends_on.len()
+                && self.release.only_started.iter().all(|name| self.release.depends_on.contains(name)),
             "like_docker.only_started",
             "names an app that is not in `depends_on`",
             "add it there, or remove it here",
@@ -123,23 +121,23 @@ mod wire {
     use super::{CheckTiming, DockerHealth, DockerRules, DockerState, MAX_LISTED_PORTS, RestartPolicy};
     use crate::units::Millis;
 
-    impl From<&DockerRules> for proto::DockerRules {
-        fn from(rules: &DockerRules) -> Self {
+    impl DockerRules {
+        pub(in crate::app) fn to_wire(&self, only_started: &[String]) -> proto::DockerRules {
             let ms = |time: Option<Millis>| time.map(|time| time.0);
-            Self {
-                restart_always: rules.restart == RestartPolicy::Always,
-                max_restarts: match rules.restart {
+            proto::DockerRules {
+                restart_always: self.restart == RestartPolicy::Always,
+                max_restarts: match self.restart {
                     RestartPolicy::Always => None,
                     RestartPolicy::OnFailure { max_restarts } => max_restarts,
                 },
-                ignore_image_check: rules.ignores_image_check,
-                check_interval_ms: ms(rules.timing.interval),
-                check_timeout_ms: ms(rules.timing.timeout),
-                check_retries: rules.timing.retries,
-                start_period_ms: ms(rules.timing.start_period),
-                start_interval_ms: ms(rules.timing.start_interval),
-                exposed_ports: rules.exposed_ports.iter().copied().map(u32::from).collect(),
-                only_started: rules.only_started.clone(),
+                ignore_image_check: self.ignores_image_check,
+                check_interval_ms: ms(self.timing.interval),
+                check_timeout_ms: ms(self.timing.timeout),
+                check_retries: self.timing.retries,
+                start_period_ms: ms(self.timing.start_period),
+                start_interval_ms: ms(self.timing.start_interval),
+                exposed_ports: self.exposed_ports.iter().copied().map(u32::from).collect(),
+                only_started: only_started.to_vec(),
             }
         }
     }
@@ -158,7 +156,6 @@ mod wire {
                     start_interval: rules.start_interval_ms.map(Millis),
                 },
                 exposed_ports: port_list(rules.exposed_ports),
-                only_started: rules.only_started,
             }
         }
     }

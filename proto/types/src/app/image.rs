@@ -6,17 +6,17 @@ use crate::architecture::Architecture;
 impl AppSpec {
     /// Returns whether its image has a manifest for nodes of this architecture.
     pub fn runs_on(&self, architecture: Architecture) -> bool {
-        self.image_manifests.has(architecture)
+        self.template.main.image_manifests.has(architecture)
     }
 
     /// Returns the digest of the manifest that a node of this architecture runs.
     pub fn manifest_for(&self, architecture: Architecture) -> Option<&str> {
-        let mut all = self.image_manifests.with_digest(&self.image_digest);
+        let mut all = self.template.main.image_manifests.with_digest(&self.template.main.image_digest);
         all.find_map(|(own, digest)| (own == architecture).then_some(digest))
     }
 
     /// Returns the digests of all manifests of its image.
     pub fn manifest_digests(&self) -> impl Iterator<Item = &str> + Clone {
-        self.image_manifests.with_digest(&self.image_digest).map(|(_, digest)| digest)
+        self.template.main.image_manifests.with_digest(&self.template.main.image_digest).map(|(_, digest)| digest)
     }
 }

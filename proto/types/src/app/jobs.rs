@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::bounds::{self, is_name};
 use super::container::OWN_ADDRESS;
 use super::validate::{NAME_RULE, Validator, number};
-use super::{AppNames, AppSpec, CanaryStep, HealthChecks, Scale, Traffic};
+use super::{AppSpec, CanaryStep, HealthChecks, Scale, Traffic};
 use crate::units::Millis;
 
 pub const MAX_DEPENDENCIES: usize = 64;
@@ -16,7 +16,7 @@ pub enum AppKind {
     #[default]
     Service,
     /// It has runs instead of replicas.
-    Job(JobSpec),
+    Job,
     /// One run of the app with the same name. Only the controller declares it.
     Run(RunOptions),
 }
@@ -66,7 +66,8 @@ pub struct ReleaseRules {
     pub recreates: bool,
     /// Names of apps of the tenant. Services must be ready, and jobs must have completed.
     pub depends_on: Vec<String>,
-    pub before: Option<BeforeRelease>,
+    /// Those of `depends_on` that only have to run, whatever their health. Only with `like_docker`.
+    pub only_started: Vec<String>,
     /// Empty: the rollout starts as soon as the test replica has passed.
     #[serde(default)]
     pub canary: Vec<CanaryStep>,
@@ -83,13 +84,6 @@ pub struct BeforeRelease {
     pub limits: RunLimits,
 }
 
-impl ReleaseRules {
-    /// Returns whether a new revision has to wait for something.
-    pub fn has_conditions(&self) -> bool {
-        !self.depends_on.is_empty() || self.before.is_some()
-    }
-}
-
 impl RunLimits {
     fn validate(self, validator: &mut Validator, prefix: &str) {
         validator.require_range(bounds::RETRIES, &format!("{prefix}retries"), self.retries.into(), number);
@@ -101,7 +95,16 @@ impl RunLimits {
 
 impl AppSpec {
     pub fn job(&self) -> Option<&JobSpec> {
-        if let AppKind::Job(job) = &self.kind { Some(job) } else { None }
+        (self.template.kind == AppKind::Job).then_some(&self.job_rules)
+    }
+
+    pub fn with_job(self, job_rules: JobSpec) -> Self {
+        Self { job_rules, ..self }.with_template(|template| template.kind = AppKind::Job)
+    }
+
+    /// Returns whether a new revision has to wait for something.
+    pub fn has_release_conditions(&self) -> bool {
+        !self.release.depends_on.is_empty() || self.template.before_release.is_some()
     }
 
     pub fn job_schedule(&self) -> Option<&JobSchedule> {
@@ -109,29 +112,34 @@ impl AppSpec {
     }
 
     pub fn run_options(&self) -> Option<RunOptions> {
-        if let AppKind::Run(options) = self.kind { Some(options) } else { None }
+        if let AppKind::Run(options) = self.template.kind { Some(options) } else { None }
     }
 
     /// Returns the spec for a run of this app. It keeps the name, so that it gets the app's secrets and may call what the app may call.
     pub fn for_run(&self, options: RunOptions) -> Self {
         // The app's names must lead to its replicas, as in `bellows run db -- psql -h db`.
-        let mut container = self.container.clone();
-        let names_app =
-            |name: &String| self.job().is_none() && (*name == self.name || self.names.aliases.contains(name));
+        let mut container = self.template.main.options.clone();
+        let names_app = |name: &String| self.job().is_none() && (*name == self.name || self.aliases.contains(name));
         container.extra_hosts.retain(|name, address| address != OWN_ADDRESS || !names_app(name));
         if names_app(&container.hostname.to_lowercase()) {
             container.hostname.clear();
         }
+        let mut template = self.template.clone();
+        template.kind = AppKind::Run(options);
+        template.main.options = container;
+        template.main.health = HealthChecks::default();
+        template.network.ports.clear();
+        template.network.all_ports = false;
+        template.before_release = None;
+        template.like_docker = None;
         Self {
-            kind: AppKind::Run(options),
-            container,
+            template,
             scale: Scale::Fixed { replicas: 1 },
-            names: AppNames { project: self.names.project.clone(), ..AppNames::default() },
+            job_rules: JobSpec::default(),
+            aliases: Vec::new(),
             release: ReleaseRules::default(),
-            ports: Vec::new(),
             traffic: Traffic::default(),
-            health: HealthChecks::default(),
-            like_docker: None,
+            retired: super::RetiredFields::default(),
             allow: Vec::new(),
             drain_deadline: Millis(0),
             min_ready: None,
@@ -147,25 +155,25 @@ impl AppSpec {
     /// Replaces the arguments, and also the command unless the new one is empty.
     pub fn with_program(mut self, command: &[String], args: &[String]) -> Self {
         if !command.is_empty() {
-            self.command = command.to_vec();
+            self.template.main.command = command.to_vec();
         }
-        Self { args: args.to_vec(), ..self }
+        self.with_template(|template| template.main.args = args.to_vec())
     }
 
     pub(super) fn validate_kind(&self, validator: &mut Validator) {
-        match &self.kind {
+        match &self.template.kind {
             AppKind::Service => return,
             AppKind::Run(options) => return options.limits.validate(validator, ""),
-            AppKind::Job(job) => job.limits.validate(validator, ""),
+            AppKind::Job => self.job_rules.limits.validate(validator, ""),
         }
         let only_for_services = [
             ("replicas", self.scale != Scale::Fixed { replicas: 0 }),
             ("ports", self.takes_calls()),
-            ("aliases", !self.names.aliases.is_empty()),
-            ("health", self.health != HealthChecks::default()),
+            ("aliases", !self.aliases.is_empty()),
+            ("health", self.template.main.health != HealthChecks::default()),
             ("prometheus", self.observability.prometheus.is_some()),
             ("strategy", self.release.recreates),
-            ("before_release", self.release.before.is_some()),
+            ("before_release", self.template.before_release.is_some()),
         ];
         for (field, is_set) in only_for_services {
             validator.require(!is_set, field, "is not for jobs", "remove it, or remove `kind: job`");
@@ -173,7 +181,7 @@ impl AppSpec {
     }
 
     pub(super) fn validate_release(&self, validator: &mut Validator) {
-        let ReleaseRules { depends_on, before, .. } = &self.release;
+        let depends_on = &self.release.depends_on;
         if depends_on.len() > MAX_DEPENDENCIES {
             return validator.reject("depends_on", format!("has more than {MAX_DEPENDENCIES} elements"), "remove some");
         }
@@ -181,7 +189,7 @@ impl AppSpec {
             let field = format!("depends_on[{index}]");
             validator.require(is_name(name), &field, format!("{name:?} is not a valid name"), NAME_RULE);
         }
-        let Some(before) = before else { return };
+        let Some(before) = &self.template.before_release else { return };
         let words = || before.command.iter().chain(&before.args);
         validator.require(
             words().next().is_some() && !words().any(|word| word.contains('\0')),
@@ -198,15 +206,15 @@ mod wire {
     use bellows_proto::types as proto;
     use proto::app_spec::Kind;
 
-    use super::{AppKind, BeforeRelease, JobSchedule, JobSpec, Overlap, RunLimits, RunOptions};
+    use super::{AppKind, BeforeRelease, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits, RunOptions};
     use crate::units::Millis;
     use crate::wire::InvalidField;
 
     impl AppKind {
-        pub(in crate::app) fn to_wire(&self) -> Option<Kind> {
+        pub(in crate::app) fn to_wire(&self, job: &JobSpec) -> Option<Kind> {
             Some(match self {
                 Self::Service => return None,
-                Self::Job(job) => Kind::Job(proto::Job {
+                Self::Job => Kind::Job(proto::Job {
                     limits: job.limits.to_wire(),
                     schedule: job.schedule.clone().map(Into::into),
                 }),
@@ -216,17 +224,34 @@ mod wire {
             })
         }
 
-        pub(in crate::app) fn from_wire(kind: Option<Kind>) -> Result<Self, InvalidField> {
-            Ok(match kind {
+        pub(in crate::app) fn from_wire(kind: Option<Kind>) -> Self {
+            match kind {
                 None => Self::Service,
-                Some(Kind::Job(job)) => Self::Job(JobSpec {
-                    limits: RunLimits::from_wire(job.limits),
-                    schedule: job.schedule.map(TryInto::try_into).transpose()?,
-                }),
+                Some(Kind::Job(_)) => Self::Job,
                 Some(Kind::Run(run)) => {
                     Self::Run(RunOptions { limits: RunLimits::from_wire(run.limits), is_interactive: run.interactive })
                 }
-            })
+            }
+        }
+    }
+
+    impl JobSpec {
+        pub(in crate::app) fn of(spec: &proto::AppSpec) -> Result<Self, InvalidField> {
+            let Some(Kind::Job(job)) = &spec.kind else { return Ok(Self::default()) };
+            let schedule = job.schedule.clone().map(TryInto::try_into).transpose()?;
+            Ok(Self { limits: RunLimits::from_wire(job.limits), schedule })
+        }
+    }
+
+    impl ReleaseRules {
+        pub(in crate::app) fn of(spec: &proto::AppSpec) -> Self {
+            Self {
+                recreates: spec.recreate,
+                depends_on: spec.depends_on.clone(),
+                only_started: spec.like_docker.iter().flat_map(|rules| rules.only_started.clone()).collect(),
+                canary: spec.canary.iter().copied().map(Into::into).collect(),
+                ignores_errors: spec.ignore_errors,
+            }
         }
     }
 

@@ -15,10 +15,6 @@ pub struct ReplicaLimits {
     pub no_cpu_limit: bool,
     #[serde(default)]
     pub memory_limit: Option<Bytes>,
-    /// The app file declares no memory. Replicas reserve what they were measured to need, and at least
-    /// [`Self::DEFAULT_MEMORY`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub measures_memory: bool,
     /// Weight for CPU time when the node has too little; 100 is the usual value. Absent: derived from the declared CPU.
     pub cpu_weight: Option<u32>,
     /// Limit of processes and threads.
@@ -51,7 +47,7 @@ impl ReplicaLimits {
     /// The least that an app file without `resources.memory` reserves.
     pub const DEFAULT_MEMORY: Bytes = Bytes(64 << 20);
 
-    pub(super) fn validate(&self, reserved: Resources, validator: &mut Validator) {
+    pub(super) fn validate(&self, reserved: Resources, measures_memory: bool, validator: &mut Validator) {
         validator.require(
             !self.no_cpu_limit
                 || [Self::DEFAULT_CPU, Self::DOCKER_CPU].contains(&reserved.cpu) && self.cpu_limit.is_none(),
@@ -60,7 +56,7 @@ impl ReplicaLimits {
             "clear it, and set resources.cpu_limit",
         );
         validator.require(
-            !self.measures_memory || reserved.memory == Self::DEFAULT_MEMORY,
+            !measures_memory || reserved.memory == Self::DEFAULT_MEMORY,
             "measure_memory",
             "is only for apps that declare no memory",
             "clear it",
@@ -130,7 +126,6 @@ mod wire {
                 cpu_limit_milli: self.cpu_limit.map(|limit| limit.0),
                 no_cpu_limit: self.no_cpu_limit,
                 memory_limit_bytes: self.memory_limit.map(|limit| limit.0),
-                measure_memory: self.measures_memory,
                 processes: self.processes,
                 scratch_bytes: self.scratch.0,
                 scratch_on_disk: self.scratch_on_disk,
@@ -146,7 +141,6 @@ mod wire {
                 cpu_limit: spec.cpu_limit_milli.map(CpuMilli),
                 no_cpu_limit: spec.no_cpu_limit,
                 memory_limit: spec.memory_limit_bytes.map(Bytes),
-                measures_memory: spec.measure_memory,
                 processes: spec.processes,
                 scratch: Bytes(spec.scratch_bytes),
                 scratch_on_disk: spec.scratch_on_disk,

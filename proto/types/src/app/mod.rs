@@ -1,7 +1,7 @@
 //! The app spec: what a tenant declares about an app. [`AppSpec::validate`] checks it before it is proposed to Raft.
 //!
-//! Each file holds a part of the spec with its validation and its wire conversion. Add a new field to a part, not to [`AppSpec`]
-//! itself, whose own fields are spread over three files. The crate `bellows-appfile` lists all steps.
+//! Each file holds a part of the spec with its validation and its wire conversion. A new field goes into a part of
+//! [`ReplicaTemplate`] if its change must replace replicas, and into another part otherwise. The crate `bellows-appfile` lists all steps.
 
 pub mod access;
 pub mod bounds;
@@ -28,6 +28,7 @@ pub mod schedule;
 pub mod security;
 pub mod standby;
 pub mod sticky;
+mod template;
 pub mod traffic;
 pub mod validate;
 mod wire;
@@ -56,39 +57,31 @@ pub use schedule::ScheduleWindow;
 pub use security::SecurityOptions;
 pub use standby::{StandbyMode, StandbyPolicy, StandbyTerms, WarmUpRequest};
 pub use sticky::Sticky;
+pub use template::{ContainerTemplate, DisconnectPolicy, ReplicaNetwork, ReplicaTemplate};
 pub use traffic::{FallbackReplica, HoldLimits, Port, Protocol, Route, RouteTimeouts, Traffic};
 pub use validate::{FieldError, NAME_RULE};
 #[cfg(feature = "wire")]
 pub use wire::check_size;
 
-use crate::architecture::ImageManifests;
-use crate::units::{Millis, Resources};
+use crate::units::{Bytes, Millis};
 
-/// One revision of an app, as declared.
+/// One revision of an app, as declared. A change of its template starts a rollout, and no other change does.
+///
+/// The other fields concern only the leader and the ingresses, or change while replicas run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppSpec {
     /// Unique within its tenant.
     pub name: String,
     pub tenant: String,
-    /// As written in the app file, for example `web:1.2`.
-    pub image: String,
-    /// The manifest digest that `image` resolved to, `sha256:<64 hex>`.
-    pub image_digest: String,
-    #[serde(default, skip_serializing_if = "ImageManifests::is_only_amd64")]
-    pub image_manifests: ImageManifests,
-    /// Replaces the image's entrypoint when not empty.
-    pub command: Vec<String>,
-    /// Replaces the image's default arguments when not empty.
-    pub args: Vec<String>,
-    /// Added to the image's environment.
-    pub env: BTreeMap<String, String>,
-    /// Reserved on the node for each replica. Also its limits, unless `limits` has higher ones.
-    pub resources: Resources,
-    #[serde(flatten)]
-    pub limits: ReplicaLimits,
+    pub template: ReplicaTemplate,
+    /// By the name of the volume.
+    pub volume_sizes: BTreeMap<String, Bytes>,
+    /// The versions of the secrets that are mounted with a signal, by name.
+    pub signalled_secrets: BTreeMap<String, u32>,
+    /// The app file declares no memory. Replicas reserve what they were measured to need, and at least
+    /// [`ReplicaLimits::DEFAULT_MEMORY`].
+    pub measures_memory: bool,
     pub scale: Scale,
-    /// Without a readiness check, a replica is ready when it listens on the first port.
-    pub ports: Vec<Port>,
     /// Time between SIGTERM and SIGKILL.
     pub stop_grace: Millis,
     /// A parked replica that does not become idle is stopped after this time.
@@ -102,70 +95,26 @@ pub struct AppSpec {
     pub spread: Option<Spread>,
     pub max_per_node: Option<u32>,
     /// On a full cluster, an app takes room from those with a lower one.
-    #[serde(default)]
     pub priority: i32,
-    #[serde(default)]
     pub disruption_budget: Option<DisruptionBudget>,
-    pub on_disconnect: DisconnectPolicy,
-    #[serde(default)]
     pub traffic: Traffic,
-    #[serde(default)]
-    pub health: HealthChecks,
-    #[serde(default)]
-    pub security: SecurityOptions,
-    #[serde(default)]
-    pub container: ContainerOptions,
-    #[serde(default)]
-    pub mounts: Mounts,
     /// Apps of other tenants that may call this one.
-    #[serde(default)]
     pub allow: Vec<String>,
-    #[serde(default)]
-    pub egress_to: Vec<EgressRule>,
-    /// Counts `bellows restart`, so that a restart is a release.
-    #[serde(default)]
-    pub restarts: u32,
-    #[serde(default)]
+    /// See [`AppNames`].
+    pub aliases: Vec<String>,
     pub labels: BTreeMap<String, String>,
-    #[serde(default)]
-    pub names: AppNames,
-    #[serde(default)]
-    pub kind: AppKind,
-    #[serde(default)]
+    /// Has its default values unless the app is a job. See [`Self::job`].
+    pub job_rules: JobSpec,
     pub release: ReleaseRules,
-    #[serde(default)]
     pub observability: Observability,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub like_docker: Option<Box<DockerRules>>,
     #[serde(skip)]
     pub retired: RetiredFields,
 }
 
-/// What an agent does with an app's replicas while it has no connection to a leader.
-///
-/// Stored in the agents' journals: a renamed variant needs `#[serde(rename)]` with its old name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DisconnectPolicy {
-    /// The cluster may run more replicas than wanted for a while, because the leader replaces those on silent nodes.
-    #[default]
-    KeepRunning,
-    /// The agent stops the replicas after this time. The leader replaces them only after this time and a margin.
-    StopAfter(Millis),
-}
-
 impl AppSpec {
-    /// Returns whether its replicas may reach any machine outside the cluster.
-    pub fn has_egress(&self) -> bool {
-        self.security.egress || !self.egress_to.is_empty()
-    }
-
-    /// Returns the most memory that a replica may use.
-    pub fn memory_limit(&self) -> crate::Bytes {
-        self.limits.memory_limit.unwrap_or(self.resources.memory)
-    }
-
-    pub fn has_http_port(&self) -> bool {
-        self.ports.iter().any(|port| port.protocol != Protocol::Tcp)
+    /// Returns whether replicas of both specs are interchangeable.
+    pub fn runs_same(&self, other: &Self) -> bool {
+        (&self.name, &self.tenant, &self.template) == (&other.name, &other.tenant, &other.template)
     }
 
     pub fn schedule(&self) -> &[ScheduleWindow] {
@@ -181,48 +130,5 @@ impl AppSpec {
 
     pub fn scales_to_zero(&self) -> bool {
         matches!(&self.scale, Scale::Auto(bounds) if bounds.min == 0)
-    }
-
-    /// Returns whether replicas of both specs are interchangeable. Scaling, placement, shutdown and traffic rules concern only the
-    /// leader and the ingresses, so a change of these replaces no replica.
-    pub fn runs_same(&self, other: &Self) -> bool {
-        let mut same_rules = other.clone();
-        same_rules.scale = self.scale.clone();
-        same_rules.constraints.clone_from(&self.constraints);
-        same_rules.spread.clone_from(&self.spread);
-        same_rules.max_per_node = self.max_per_node;
-        same_rules.priority = self.priority;
-        same_rules.disruption_budget = self.disruption_budget;
-        same_rules.stop_grace = self.stop_grace;
-        same_rules.drain_deadline = self.drain_deadline;
-        same_rules.min_ready = self.min_ready;
-        same_rules.rollback_after = self.rollback_after;
-        same_rules.traffic = self.traffic.clone();
-        same_rules.retired = self.retired;
-        same_rules.limits.measures_memory = self.limits.measures_memory;
-        same_rules.allow.clone_from(&self.allow);
-        same_rules.labels.clone_from(&self.labels);
-        same_rules.names.aliases.clone_from(&self.names.aliases);
-        same_rules.observability = self.observability.clone();
-        same_rules.release.recreates = self.release.recreates;
-        same_rules.release.canary.clone_from(&self.release.canary);
-        same_rules.release.ignores_errors = self.release.ignores_errors;
-        same_rules.release.depends_on.clone_from(&self.release.depends_on);
-        if let (Some(other), Some(own)) = (&mut same_rules.like_docker, &self.like_docker) {
-            other.only_started.clone_from(&own.only_started);
-        }
-        if let (AppKind::Job(other), Some(own)) = (&mut same_rules.kind, self.job()) {
-            other.clone_from(own);
-        }
-        // Volumes grow, and secrets with a signal change, while their replicas run.
-        for (other, own) in same_rules.mounts.volumes.iter_mut().zip(&self.mounts.volumes) {
-            other.size_bytes = own.size_bytes;
-        }
-        for (other, own) in same_rules.mounts.secrets.iter_mut().zip(&self.mounts.secrets) {
-            if !own.signal.is_empty() {
-                other.version = own.version;
-            }
-        }
-        same_rules == *self
     }
 }

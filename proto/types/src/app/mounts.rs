@@ -33,8 +33,8 @@ pub struct Mounts {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretMount {
     pub name: String,
-    /// Set by the controller.
-    pub version: u32,
+    /// Set by the controller. 0 with a `signal`: read it with [`AppSpec::secrets`].
+    pub fixed_version: u32,
     /// Name in [`SECRETS_FOLDER`]. Empty with `env`.
     pub file: String,
     pub env: String,
@@ -52,7 +52,6 @@ pub struct SecretMount {
 pub struct VolumeMount {
     pub name: String,
     pub path: String,
-    pub size_bytes: u64,
     /// Several replicas may use it at once, also those of other apps.
     pub shared: bool,
     #[serde(default)]
@@ -170,20 +169,59 @@ impl Mounts {
 }
 
 impl AppSpec {
+    pub fn volumes(&self) -> &[VolumeMount] {
+        &self.template.main.mounts.volumes
+    }
+
+    pub fn volume_size(&self, name: &str) -> Bytes {
+        self.volume_sizes.get(name).copied().unwrap_or_default()
+    }
+
+    pub fn add_volume(&mut self, mount: VolumeMount, size: Bytes) {
+        self.volume_sizes.insert(mount.name.clone(), size);
+        self.template.main.mounts.volumes.push(mount);
+    }
+
+    /// Takes over the mounts of another spec, with their sizes and versions.
+    pub fn with_mounts_of(mut self, other: &Self) -> Self {
+        self.volume_sizes.clone_from(&other.volume_sizes);
+        self.signalled_secrets.clone_from(&other.signalled_secrets);
+        self.with_template(|template| template.main.mounts.clone_from(&other.template.main.mounts))
+    }
+
+    /// Returns each mount of a secret with its version.
+    pub fn secrets(&self) -> impl Iterator<Item = (&SecretMount, u32)> {
+        self.template.main.mounts.secrets.iter().map(|mount| {
+            let signalled = self.signalled_secrets.get(&mount.name).filter(|_| !mount.signal.is_empty());
+            (mount, signalled.copied().unwrap_or(mount.fixed_version))
+        })
+    }
+
+    /// Changes the template unless all mounts of the secret have a signal.
+    pub fn set_secret_version(&mut self, name: &str, version: u32) {
+        for mount in self.template.main.mounts.secrets.iter_mut().filter(|mount| mount.name == name) {
+            if mount.signal.is_empty() {
+                mount.fixed_version = version;
+            } else {
+                self.signalled_secrets.insert(name.to_owned(), version);
+            }
+        }
+    }
+
     pub(super) fn validate_mounts(&self, validator: &mut Validator) {
-        self.mounts.validate_paths(validator);
+        self.template.main.mounts.validate_paths(validator);
         self.validate_secrets(validator);
-        for (index, file) in self.mounts.files.iter().enumerate() {
+        for (index, file) in self.template.main.mounts.files.iter().enumerate() {
             file.validate(validator, &format!("files[{index}]"));
         }
         let mut names = BTreeSet::new();
-        for (index, VolumeMount { name, size_bytes, .. }) in self.mounts.volumes.iter().enumerate() {
+        for (index, VolumeMount { name, .. }) in self.volumes().iter().enumerate() {
             let field = format!("volumes[{index}]");
             validator.require(is_name(name), &field, format!("{name:?} is not a valid name"), NAME_RULE);
             validator.require(names.insert(name), &field, format!("volume {name} is mounted twice"), "remove one");
-            validator.require_range(bounds::VOLUME_BYTES, &field, *size_bytes, Bytes);
+            validator.require_range(bounds::VOLUME_BYTES, &field, self.volume_size(name).0, Bytes);
         }
-        for (index, HostFolder { source, .. }) in self.mounts.host_folders.iter().enumerate() {
+        for (index, HostFolder { source, .. }) in self.template.main.mounts.host_folders.iter().enumerate() {
             let problem = format!("{source:?} is not an absolute path without `.` and `..`");
             validator.require(
                 is_mount_path(source),
@@ -192,7 +230,7 @@ impl AppSpec {
                 "use a path like /srv/media",
             );
         }
-        for (index, tmpfs) in self.mounts.tmpfs.iter().enumerate() {
+        for (index, tmpfs) in self.template.main.mounts.tmpfs.iter().enumerate() {
             validator.require_range(bounds::SHM_BYTES, &format!("tmpfs[{index}].size"), tmpfs.size_bytes, Bytes);
         }
         let (field, most) = match &self.scale {
@@ -201,7 +239,7 @@ impl AppSpec {
         };
         let problem = format!("{most} replicas cannot use a volume with one writer");
         validator.require(
-            most <= 1 || !self.mounts.has_one_writer(),
+            most <= 1 || !self.template.main.mounts.has_one_writer(),
             field,
             problem,
             "use 1, or set `shared: true` on the volume",
@@ -209,7 +247,7 @@ impl AppSpec {
     }
 
     fn validate_secrets(&self, validator: &mut Validator) {
-        if self.mounts.secrets.len() > MAX_MOUNTS {
+        if self.template.main.mounts.secrets.len() > MAX_MOUNTS {
             return validator.reject(
                 "secrets",
                 format!("has more than {MAX_MOUNTS} elements"),
@@ -217,7 +255,9 @@ impl AppSpec {
             );
         }
         let mut targets = BTreeSet::new();
-        for (index, SecretMount { name, file, env, signal, template, .. }) in self.mounts.secrets.iter().enumerate() {
+        for (index, SecretMount { name, file, env, signal, template, .. }) in
+            self.template.main.mounts.secrets.iter().enumerate()
+        {
             let field = format!("secrets[{index}]");
             validator.require(is_name(name), &field, format!("{name:?} is not a valid name"), NAME_RULE);
             let is_valid = match env.is_empty() {
@@ -236,107 +276,83 @@ impl AppSpec {
                 "needs `env`, and a place for the secret",
                 "use for example \"postgres://app:{secret:url}@db/app\"",
             );
-            let is_unique = targets.insert((file, env)) && !self.env.contains_key(env);
+            let is_unique = targets.insert((file, env)) && !self.template.main.env.contains_key(env);
             validator.require(is_unique, &field, format!("{file}{env} is set twice"), "remove one");
         }
     }
 }
 
 #[cfg(feature = "wire")]
+pub(super) use wire::changing_values;
+
+#[cfg(feature = "wire")]
 mod wire {
+    use std::collections::BTreeMap;
+
     use bellows_proto::types as proto;
 
-    use super::{HostFolder, Mounts, SecretMount, TmpfsMount, VolumeMount};
+    use super::{AppSpec, Bytes, HostFolder, Mounts, SecretMount, TmpfsMount, VolumeMount};
 
-    impl Mounts {
+    /// Returns `AppSpec::volume_sizes` and `AppSpec::signalled_secrets`.
+    pub(in crate::app) fn changing_values(spec: &proto::AppSpec) -> (BTreeMap<String, Bytes>, BTreeMap<String, u32>) {
+        let volumes = spec.mounts.iter().flat_map(|mounts| &mounts.volumes);
+        let signalled = spec.mounts.iter().flat_map(|mounts| &mounts.secrets).filter(|mount| !mount.signal.is_empty());
+        (
+            volumes.map(|mount| (mount.name.clone(), Bytes(mount.size_bytes))).collect(),
+            signalled.map(|mount| (mount.name.clone(), mount.version)).collect(),
+        )
+    }
+
+    impl AppSpec {
         /// Absent without mounts: see `AppSpec::digest`.
-        pub(in crate::app) fn to_wire(&self) -> Option<proto::Mounts> {
-            (*self != Self::default()).then(|| proto::Mounts {
-                files: self.files.iter().cloned().map(Into::into).collect(),
-                secrets: self
-                    .secrets
-                    .iter()
-                    .cloned()
-                    .map(|SecretMount { name, version, file, env, mode, owner, signal, template }| proto::SecretMount {
-                        name,
-                        version,
-                        file,
-                        env,
-                        mode,
-                        owner,
-                        signal,
-                        template,
-                    })
-                    .collect(),
-                volumes: self
-                    .volumes
-                    .iter()
-                    .cloned()
-                    .map(|VolumeMount { name, path, size_bytes, shared, read_only, no_copy }| proto::VolumeMount {
-                        name,
-                        path,
-                        size_bytes,
-                        shared,
-                        read_only,
-                        no_copy,
-                    })
-                    .collect(),
-                host_folders: self
-                    .host_folders
-                    .iter()
-                    .cloned()
-                    .map(|HostFolder { source, path, writable }| proto::HostFolder { source, path, writable })
-                    .collect(),
-                tmpfs: self
-                    .tmpfs
-                    .iter()
-                    .cloned()
-                    .map(|TmpfsMount { path, size_bytes }| proto::TmpfsMount { path, size_bytes })
-                    .collect(),
+        pub(in crate::app) fn mounts_to_wire(&self) -> Option<proto::Mounts> {
+            let mounts = Some(&self.template.main.mounts).filter(|mounts| **mounts != Mounts::default())?;
+            let Mounts { files, volumes, host_folders, tmpfs, secrets: _ } = mounts.clone();
+            let secret = |(mount, version): (&SecretMount, u32)| {
+                let SecretMount { name, file, env, mode, owner, signal, template, fixed_version: _ } = mount.clone();
+                proto::SecretMount { name, version, file, env, mode, owner, signal, template }
+            };
+            let volume = |VolumeMount { name, path, shared, read_only, no_copy }| proto::VolumeMount {
+                size_bytes: self.volume_size(&name).0,
+                name,
+                path,
+                shared,
+                read_only,
+                no_copy,
+            };
+            let folder = |HostFolder { source, path, writable }| proto::HostFolder { source, path, writable };
+            let in_memory = |TmpfsMount { path, size_bytes }| proto::TmpfsMount { path, size_bytes };
+            Some(proto::Mounts {
+                files: files.into_iter().map(Into::into).collect(),
+                secrets: self.secrets().map(secret).collect(),
+                volumes: volumes.into_iter().map(volume).collect(),
+                host_folders: host_folders.into_iter().map(folder).collect(),
+                tmpfs: tmpfs.into_iter().map(in_memory).collect(),
             })
         }
     }
 
     impl From<proto::Mounts> for Mounts {
         fn from(mounts: proto::Mounts) -> Self {
+            let secret = |proto::SecretMount { name, version, file, env, mode, owner, signal, template }| {
+                let fixed_version = if signal.is_empty() { version } else { 0 };
+                SecretMount { name, fixed_version, file, env, mode, owner, signal, template }
+            };
+            let volume = |proto::VolumeMount { name, path, shared, read_only, no_copy, size_bytes: _ }| VolumeMount {
+                name,
+                path,
+                shared,
+                read_only,
+                no_copy,
+            };
+            let folder = |proto::HostFolder { source, path, writable }| HostFolder { source, path, writable };
+            let in_memory = |proto::TmpfsMount { path, size_bytes }| TmpfsMount { path, size_bytes };
             Self {
                 files: mounts.files.into_iter().map(Into::into).collect(),
-                secrets: mounts
-                    .secrets
-                    .into_iter()
-                    .map(|proto::SecretMount { name, version, file, env, mode, owner, signal, template }| SecretMount {
-                        name,
-                        version,
-                        file,
-                        env,
-                        mode,
-                        owner,
-                        signal,
-                        template,
-                    })
-                    .collect(),
-                volumes: mounts
-                    .volumes
-                    .into_iter()
-                    .map(|proto::VolumeMount { name, path, size_bytes, shared, read_only, no_copy }| VolumeMount {
-                        name,
-                        path,
-                        size_bytes,
-                        shared,
-                        read_only,
-                        no_copy,
-                    })
-                    .collect(),
-                host_folders: mounts
-                    .host_folders
-                    .into_iter()
-                    .map(|proto::HostFolder { source, path, writable }| HostFolder { source, path, writable })
-                    .collect(),
-                tmpfs: mounts
-                    .tmpfs
-                    .into_iter()
-                    .map(|proto::TmpfsMount { path, size_bytes }| TmpfsMount { path, size_bytes })
-                    .collect(),
+                secrets: mounts.secrets.into_iter().map(secret).collect(),
+                volumes: mounts.volumes.into_iter().map(volume).collect(),
+                host_folders: mounts.host_folders.into_iter().map(folder).collect(),
+                tmpfs: mounts.tmpfs.into_iter().map(in_memory).collect(),
             }
         }
     }

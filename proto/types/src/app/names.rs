@@ -96,7 +96,12 @@ impl Route {
 }
 
 impl AppSpec {
+    pub fn names(&self) -> AppNames {
+        let all_ports = self.template.network.all_ports;
+        AppNames { project: self.template.project.clone(), aliases: self.aliases.clone(), all_ports }
+    }
+
     pub fn takes_calls(&self) -> bool {
-        !self.ports.is_empty() || self.names.all_ports
+        !self.ports().is_empty() || self.template.network.all_ports
     }
 }

@@ -78,7 +78,7 @@ impl DisruptionBudget {
 impl super::AppSpec {
     /// Returns whether its replicas fetch their own work. One that scales on metrics may have a port for checks or statistics.
     pub fn takes_jobs(&self) -> bool {
-        self.ports.is_empty() || (!self.metrics().is_empty() && self.traffic.routes.is_empty())
+        self.ports().is_empty() || (!self.metrics().is_empty() && self.traffic.routes.is_empty())
     }
 
     /// Returns whether a node with these labels meets the constraints.

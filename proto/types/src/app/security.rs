@@ -6,8 +6,6 @@ use super::validate::Validator;
 /// Changes to the default isolation of a replica from its node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecurityOptions {
-    /// Allows connections to hosts other than the node.
-    pub egress: bool,
     /// Removed from the default set, named like `net_raw`.
     pub drop_capabilities: Vec<String>,
     /// System calls removed from the default set, named like `ptrace`.
@@ -59,10 +57,13 @@ mod wire {
             };
             (message != proto::Confinement::default()).then_some(message)
         }
+    }
 
-        pub(in crate::app) fn from_wire(egress: bool, message: proto::Confinement) -> Self {
-            let proto::Confinement { drop_capabilities, deny_calls, add_capabilities, add_calls } = message;
-            Self { egress, drop_capabilities, deny_calls, add_capabilities, add_calls }
+    impl From<proto::Confinement> for SecurityOptions {
+        fn from(
+            proto::Confinement { drop_capabilities, deny_calls, add_capabilities, add_calls }: proto::Confinement,
+        ) -> Self {
+            Self { drop_capabilities, deny_calls, add_capabilities, add_calls }
         }
     }
 }

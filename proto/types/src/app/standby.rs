@@ -76,13 +76,13 @@ impl AppSpec {
         let warm_up = policy.warm_up_path.as_deref().and_then(|path| serving.warm_up_request(path));
         let warm_up = warm_up.or_else(|| serving.readiness_request());
         let may_yield = bounds.min == 0 && bounds.spare == 0 && bounds.metrics.is_empty();
-        let keeps_data = !serving.mounts.volumes.is_empty();
+        let keeps_data = !serving.volumes().is_empty();
         Some(StandbyTerms { mode: policy.mode, warm_up, may_yield, keeps_data, priority: self.priority })
     }
 
     /// Addresses the request like those of clients, because many apps check the host name.
     fn warm_up_request(&self, path: &str) -> Option<WarmUpRequest> {
-        let plain_ports = || self.ports.iter().filter(|port| takes_plain_http(port)).map(|port| port.port);
+        let plain_ports = || self.ports().iter().filter(|port| takes_plain_http(port)).map(|port| port.port);
         let route = self.traffic.routes.iter().find(|route| plain_ports().any(|port| port == route.port));
         let port = route.map(|route| route.port).or_else(|| plain_ports().next())?;
         let host = route.map(|route| route.host.replace('*', "warm-up")).unwrap_or_default();
@@ -91,7 +91,8 @@ impl AppSpec {
 
     /// An HTTP readiness check has no side effects either, and runs at least the code that all requests share.
     fn readiness_request(&self) -> Option<WarmUpRequest> {
-        let CheckAction::Http { port, path, headers, .. } = &self.health.readiness.as_ref()?.action else {
+        let CheckAction::Http { port, path, headers, .. } = &self.template.main.health.readiness.as_ref()?.action
+        else {
             return None;
         };
         let has_only_host = headers.keys().all(|name| name.eq_ignore_ascii_case("host"));
@@ -109,8 +110,8 @@ impl AppSpec {
             return;
         }
         let problem = "a request wakes a standby replica, and an app without ports gets none";
-        validator.require(!self.ports.is_empty(), "policy.standby", problem, "add `ports`, or remove `standby`");
-        if *replicas > 1 && self.mounts.has_one_writer() {
+        validator.require(!self.ports().is_empty(), "policy.standby", problem, "add `ports`, or remove `standby`");
+        if *replicas > 1 && self.template.main.mounts.has_one_writer() {
             let problem = format!("{replicas} replicas cannot use a volume with one writer");
             validator.reject("policy.standby", problem, "use 1, or set `shared: true` on the volume");
         } else if *replicas > bounds.max {
@@ -121,7 +122,7 @@ impl AppSpec {
             let problem = format!("{path:?} is not a valid request path");
             validator.require(is_request_path(path), "policy.warm_up.path", problem, "use a path like /login");
             validator.require(
-                self.ports.is_empty() || self.ports.iter().any(takes_plain_http),
+                self.ports().is_empty() || self.ports().iter().any(takes_plain_http),
                 "policy.warm_up",
                 "is sent with HTTP/1.1, and no port has the protocol `http` without `proxy_protocol`",
                 "remove it: the agent then learns from the first real requests",

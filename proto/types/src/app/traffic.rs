@@ -194,7 +194,7 @@ impl AppSpec {
         let mut first_with_path = BTreeMap::new();
         for (index, route) in self.traffic.routes.iter().enumerate() {
             let field = format!("routes[{index}]");
-            let protocol = route.protocol(&self.ports);
+            let protocol = route.protocol(self.ports());
             route.validate(validator, &field, protocol, &mut certificates);
 
             let own = (route, protocol);
@@ -228,7 +228,7 @@ impl AppSpec {
         }
         let counts_requests = autoscaling.policies.iter().any(ScalingPolicy::counts_requests);
         validator.require(
-            !counts_requests || !self.ports.is_empty(),
+            !counts_requests || !self.ports().is_empty(),
             "ports",
             "is empty, but a scaling policy counts requests",
             "add the port on which the app listens, for example `ports: [8080]`",

@@ -103,10 +103,10 @@ impl AppSpec {
         self.validate_docker_rules(&mut validator);
         self.validate_canary(&mut validator);
         self.validate_sticky(&mut validator);
-        self.names.validate(&mut validator);
-        self.health.validate(&mut validator);
-        self.security.validate(&mut validator);
-        self.container.validate(&mut validator);
+        self.names().validate(&mut validator);
+        self.template.main.health.validate(&mut validator);
+        self.template.main.security.validate(&mut validator);
+        self.template.main.options.validate(&mut validator);
         self.scale.validate(&mut validator);
         if validator.0.is_empty() { Ok(()) } else { Err(validator.0) }
     }
@@ -115,16 +115,22 @@ impl AppSpec {
         for (field, name) in [("name", &self.name), ("tenant", &self.tenant)] {
             validator.require(is_name(name), field, format!("\"{name}\" is not a valid name"), NAME_RULE);
         }
-        validator.require(!self.image.is_empty(), "image", "is empty", "use a name from `bellows image ls`");
+        validator.require(
+            !self.template.main.image.is_empty(),
+            "image",
+            "is empty",
+            "use a name from `bellows image ls`",
+        );
     }
 
     fn validate_command(&self, validator: &mut Validator) {
-        for key in self.env.keys() {
+        for key in self.template.main.env.keys() {
             let valid = !key.is_empty() && !key.contains(['=', '\0']);
             let problem = format!("\"{key}\" is not a valid variable name");
             validator.require(valid, "env", problem, "use a name without \"=\" and NUL characters");
         }
-        let mut texts = self.command.iter().chain(&self.args).chain(self.env.values());
+        let mut texts =
+            self.template.main.command.iter().chain(&self.template.main.args).chain(self.template.main.env.values());
         validator.require(
             !texts.any(|text| text.contains('\0')),
             "command",
@@ -134,9 +140,9 @@ impl AppSpec {
     }
 
     fn validate_resources(&self, validator: &mut Validator) {
-        validator.require_range(bounds::CPU_MILLI, "resources.cpu", self.resources.cpu.0, CpuMilli);
-        validator.require_range(bounds::MEMORY_BYTES, "resources.memory", self.resources.memory.0, Bytes);
-        self.limits.validate(self.resources, validator);
+        validator.require_range(bounds::CPU_MILLI, "resources.cpu", self.resources().cpu.0, CpuMilli);
+        validator.require_range(bounds::MEMORY_BYTES, "resources.memory", self.resources().memory.0, Bytes);
+        self.template.main.limits.validate(self.resources(), self.measures_memory, validator);
         self.observability.validate(validator);
     }
 
@@ -149,7 +155,7 @@ impl AppSpec {
         if let Some(length) = self.rollback_after {
             validator.require_range(bounds::ROLLBACK_AFTER_MS, "rollback_after", length.0, Millis);
         }
-        if let DisconnectPolicy::StopAfter(length) = self.on_disconnect {
+        if let DisconnectPolicy::StopAfter(length) = self.template.on_disconnect {
             validator.require_range(bounds::STOP_AFTER_MS, "when_cut_off.stop_after", length.0, Millis);
         }
     }
@@ -177,7 +183,7 @@ impl AppSpec {
     fn validate_ports(&self, validator: &mut Validator) {
         let mut numbers = BTreeSet::new();
         let mut names = BTreeSet::new();
-        for (index, port) in self.ports.iter().enumerate() {
+        for (index, port) in self.ports().iter().enumerate() {
             let field = format!("ports[{index}]");
             validator.require_range(bounds::PORT, &field, port.port.into(), number);
             let problem = format!("port {} is declared twice", port.port);

@@ -161,15 +161,15 @@ pub fn app(start_time: Millis) -> ReplayedApp {
     let spec = AppSpec {
         name: "web".to_owned(),
         tenant: "default".to_owned(),
-        image: "web:1".to_owned(),
-        resources: Resources { cpu: CpuMilli(200), memory: Bytes(48 << 20) },
-        limits: ReplicaLimits { processes: 256, ..ReplicaLimits::default() },
         scale: Scale::Auto(autoscaling),
-        ports: vec![Port { name: String::new(), port: PORT, protocol: Protocol::Http, proxy_protocol: false }],
         stop_grace: Millis(10_000),
         drain_deadline: Millis(120_000),
         traffic: Traffic { routes: vec![route], limit: Some(THREADS), hold, ..Traffic::default() },
         ..AppSpec::default()
-    };
+    }
+    .with_image("web:1")
+    .with_resources(Resources { cpu: CpuMilli(200), memory: Bytes(48 << 20) })
+    .with_ports(vec![Port { name: String::new(), port: PORT, protocol: Protocol::Http, proxy_protocol: false }])
+    .with_template(|template| template.main.limits = ReplicaLimits { processes: 256, ..ReplicaLimits::default() });
     ReplayedApp { spec, start_time, service_time: SERVICE_TIME, threads: THREADS }
 }

@@ -146,7 +146,8 @@ impl Simulation {
             return;
         };
         let is_excluded = |server: &ServerIndex| {
-            self.reached_server(&view, *server).is_some_and(|other| other != node || spec.mounts.has_one_writer())
+            self.reached_server(&view, *server)
+                .is_some_and(|other| other != node || spec.template.main.mounts.has_one_writer())
         };
         let other = (0..self.servers.len()).filter(is_excluded).find_map(|server| {
             volume_keys(spec).find_map(|key| Some((self.mounting(server, &key).next()?, key.clone())))
@@ -190,7 +191,7 @@ impl Simulation {
         let apps = model.apps.values().flat_map(|app| {
             let (id, spec) = (u64::from(app.id.0), &app.current.spec);
             let revision = ("revision", id, u64::from(app.current.number.0));
-            [(("app", id, 0), format!("{}/{}", spec.tenant, spec.name)), (revision, spec.image.clone())]
+            [(("app", id, 0), format!("{}/{}", spec.tenant, spec.name)), (revision, spec.template.main.image.clone())]
         });
         let nodes = model.nodes.values().map(|node| (("node", u64::from(node.id.0), 0), node.machine.clone()));
         let volumes = model.volumes.iter().map(|(key, record)| (("generation", record.generation.0, 0), key.clone()));

@@ -84,11 +84,11 @@ impl Simulation {
 
     /// As the live agent: a launch needs the active files, and must not become a second writer.
     pub(crate) fn can_mount(&mut self, server: ServerIndex, digest: SpecDigest) -> bool {
-        let Some(spec) = self.specs.get(&digest).filter(|spec| !spec.mounts.volumes.is_empty()).cloned() else {
+        let Some(spec) = self.specs.get(&digest).filter(|spec| !spec.volumes().is_empty()).cloned() else {
             return true;
         };
         volume_keys(&spec).all(|key| {
-            let is_free = !spec.mounts.has_one_writer() || self.mounting(server, &key).next().is_none();
+            let is_free = !spec.template.main.mounts.has_one_writer() || self.mounting(server, &key).next().is_none();
             is_free && self.servers[server].disk.active(&key).is_some()
         })
     }

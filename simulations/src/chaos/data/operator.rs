@@ -37,18 +37,17 @@ impl AppFile {
     fn spec(&self, revision: u32, size: Bytes, has_tls: bool) -> AppSpec {
         let mut spec = spec_of(0, revision, self.replicas);
         (spec.tenant, spec.name) = (self.tenant.to_owned(), self.name.to_owned());
-        spec.resources = Resources { cpu: CpuMilli(20), memory: Bytes(20 << 20) };
+        spec.template.main.resources = Resources { cpu: CpuMilli(20), memory: Bytes(20 << 20) };
         let volume = |name: &&str| VolumeMount {
             name: (*name).to_owned(),
             path: format!("/{name}"),
-            size_bytes: size.0,
             read_only: false,
             no_copy: false,
             shared: self.replicas > 1,
         };
-        spec.mounts.volumes = self.volumes.iter().map(volume).collect();
+        self.volumes.iter().for_each(|name| spec.add_volume(volume(name), size));
         let name = "password".to_owned();
-        spec.mounts.secrets.extend(self.has_secret.then(|| SecretMount {
+        spec.template.main.mounts.secrets.extend(self.has_secret.then(|| SecretMount {
             file: name.clone(),
             name,
             ..SecretMount::default()

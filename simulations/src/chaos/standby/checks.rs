@@ -87,7 +87,7 @@ impl Simulation {
         let is_from_before_restore =
             order.replica.fence.incarnation != self.controllers[leader].core.model().incarnation;
         let has_volume =
-            process.and_then(|one| self.specs.get(&one.spec)).is_some_and(|spec| !spec.mounts.volumes.is_empty());
+            process.and_then(|one| self.specs.get(&one.spec)).is_some_and(|spec| !spec.volumes().is_empty());
         let holds = !is_outdated || order.reason.code != "woken" || (is_from_before_restore && has_volume);
         self.invariants.require(holds, 53, || format!("the leader wakes {}, which is outdated", order.replica));
     }
@@ -96,7 +96,8 @@ impl Simulation {
     pub(crate) fn is_outdated(&self, model: &Model, process: &SimulatedProcess) -> bool {
         let Some((own, app)) = self.specs.get(&process.spec).zip(model.apps.get(&process.app)) else { return false };
         let serving = &app.serving().spec;
-        (&own.image_digest, &own.env) != (&serving.image_digest, &serving.env)
+        (&own.template.main.image_digest, &own.template.main.env)
+            != (&serving.template.main.image_digest, &serving.template.main.env)
     }
 
     /// Returns why the standby of some app is not as declared, or has not come to rest.
@@ -124,9 +125,9 @@ impl Simulation {
             return Some(format!("{} keeps {wrong:?} in standby", spec.name));
         }
         let target = (bounds.standby.replicas as usize).min((bounds.max as usize).saturating_sub(awake.len()));
-        let has_room = spec.mounts.volumes.is_empty()
+        let has_room = spec.volumes().is_empty()
             && !model.access.quotas.contains_key(&spec.tenant)
-            && (0..self.servers.len()).any(|server| self.has_ample_room(model, server, spec.resources));
+            && (0..self.servers.len()).any(|server| self.has_ample_room(model, server, spec.resources()));
         let is_filled = kept.len() == target || (kept.len() < target && !has_room);
         (!is_filled).then(|| format!("{} has {} of {target} replicas in standby", spec.name, kept.len()))
     }

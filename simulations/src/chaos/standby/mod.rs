@@ -51,7 +51,7 @@ impl StandbyWorkload {
 
     /// Call once for each app. A later change would be a release.
     pub(crate) fn allow_slow_stops(&self, spec: &mut AppSpec) {
-        if self.is_crowded && !spec.ports.is_empty() {
+        if self.is_crowded && !spec.ports().is_empty() {
             spec.stop_grace = Millis(SLOW_STOP_MS + 1_000);
         }
     }
@@ -59,10 +59,10 @@ impl StandbyWorkload {
     /// Replaces the standby policy of an autoscaled app. Three of ten draws remove it.
     pub(crate) fn draw_policy(&mut self, spec: &mut AppSpec) {
         let Scale::Auto(bounds) = &mut spec.scale else { return };
-        if !self.is_drawn || spec.ports.is_empty() {
+        if !self.is_drawn || spec.template.network.ports.is_empty() {
             return;
         }
-        let has_http = spec.ports.iter().any(|port| port.protocol == Protocol::Http);
+        let has_http = spec.template.network.ports.iter().any(|port| port.protocol == Protocol::Http);
         let policy = StandbyPolicy {
             replicas: (self.random.between(1, 3) as u32).min(bounds.max),
             mode: if self.random.permille(400) { StandbyMode::Frozen } else { StandbyMode::Running },
@@ -94,8 +94,8 @@ impl StandbyWorkload {
 
     /// Like [`Self::draw_policy`], for an app that may lack the port that standby needs.
     pub(crate) fn with_policy(&mut self, mut spec: AppSpec) -> AppSpec {
-        if self.is_drawn && matches!(spec.scale, Scale::Auto(_)) && spec.ports.is_empty() {
-            spec.ports.push(Port {
+        if self.is_drawn && matches!(spec.scale, Scale::Auto(_)) && spec.ports().is_empty() {
+            spec.template.network.ports.push(Port {
                 name: "http".to_owned(),
                 port: 80,
                 protocol: Protocol::Http,

@@ -147,7 +147,7 @@ pub(super) fn draw_apps(random: &mut RandomStream) -> Vec<SimulatedApp> {
 /// Gives a small app replicas without load, or limits how fast it scales.
 fn tune_bounds(app: &mut SimulatedApp, random: &mut RandomStream) {
     let Scale::Auto(bounds) = &mut app.spec.scale else { return };
-    app.spec.resources = base_spec(0, 100).resources;
+    app.spec.template.main.resources = base_spec(0, 100).resources();
     bounds.min = (one_of(random, &[0, 1, 1, 2]) as u32).min(bounds.max);
     bounds.spare = (one_of(random, &[0, 0, 1, 2]) as u32).min(bounds.max);
     let mut rate = || random.permille(250).then_some(ScalingRate { replicas: 2, per: Millis(3_000) });
@@ -161,10 +161,11 @@ pub(super) fn one_of(random: &mut RandomStream, values: &[u64]) -> u64 {
 pub(super) fn base_spec(index: AppIndex, cpu: u64) -> AppSpec {
     let name = format!("app-{index}");
     let mut spec = spec_of(0, 1, 0);
-    spec.resources = Resources { cpu: CpuMilli(cpu), memory: Bytes(cpu << 20) };
+    spec.template.main.resources = Resources { cpu: CpuMilli(cpu), memory: Bytes(cpu << 20) };
     spec.drain_deadline = Millis(15_000);
     spec.traffic.hold.covers_start = true;
-    spec.ports = vec![Port { name: String::new(), port: 80, protocol: Protocol::Http, proxy_protocol: false }];
+    spec.template.network.ports =
+        vec![Port { name: String::new(), port: 80, protocol: Protocol::Http, proxy_protocol: false }];
     spec.traffic.routes = vec![Route {
         listen: None,
         host: format!("{name}.test"),
@@ -239,7 +240,7 @@ fn spread_app(random: &mut RandomStream) -> SimulatedApp {
 
 fn worker(index: AppIndex, random: &mut RandomStream) -> SimulatedApp {
     let mut spec = base_spec(index, 100);
-    spec.ports.clear();
+    spec.template.network.ports.clear();
     spec.traffic.routes.clear();
     spec.scale = autoscaling(1, 3, ScalingPolicy::Cpu { target: Permille(500) }, random);
     let work = WorkKind::Jobs { holds_mark: random.permille(700) };
@@ -251,7 +252,7 @@ fn worker(index: AppIndex, random: &mut RandomStream) -> SimulatedApp {
 fn cpu_scaled_app(index: AppIndex, random: &mut RandomStream) -> SimulatedApp {
     let mut spec = base_spec(index, 100);
     spec.scale = autoscaling(1, 4, ScalingPolicy::Cpu { target: Permille(500) }, random);
-    spec.health.readiness = Some(readiness_check(1_000));
+    spec.template.main.health.readiness = Some(readiness_check(1_000));
     let gap_ms = one_of(random, &[50, 150, 2_000]);
     let load = ClientLoad { gap_ms, burst: 1, max_active_ms: 60_000, max_quiet_ms: 120_000 };
     SimulatedApp::new(spec, program(one_of(random, &[100, 3_000, 20_000]), 1, WorkKind::Requests, 300), load)
@@ -279,9 +280,9 @@ fn request_scaled_app(index: AppIndex, work: WorkKind, random: &mut RandomStream
     }
     spec.scale = autoscaling(0, one_of(random, &[1, 5, 30, 30]) as u32, policy, random);
     spec.traffic.limit = random.permille(400).then_some(program.threads);
-    spec.health.readiness = random.permille(300).then(|| readiness_check(10_000));
+    spec.template.main.health.readiness = random.permille(300).then(|| readiness_check(10_000));
     if work == WorkKind::Connections && random.permille(500) {
-        spec.ports[0].protocol = Protocol::Tcp;
+        spec.template.network.ports[0].protocol = Protocol::Tcp;
         spec.traffic.routes.clear();
     }
 

@@ -46,7 +46,7 @@ impl Simulation {
         }
         self.counts.count("apps released under load");
         let app = &mut self.traffic.apps[index];
-        app.spec.env.insert("RELEASE".to_owned(), self.now.to_string());
+        app.spec.template.main.env.insert("RELEASE".to_owned(), self.now.to_string());
         (app.record.was_changed, app.record.released_at) = (true, Some(self.now));
         self.event_log.note(self.now, "app is released", index as u64, 0);
         // The release takes over the retirements that the autoscaler has begun.

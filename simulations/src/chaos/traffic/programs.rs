@@ -150,7 +150,7 @@ impl Simulation {
             resumes_at: 0,
             outdated_since: None,
             is_mark_watched: false,
-            cpu_milli: self.traffic.apps[app].spec.resources.cpu.0,
+            cpu_milli: self.traffic.apps[app].spec.resources().cpu.0,
             cpu_us: 0,
             cpu_counted_at: now,
         };

@@ -107,16 +107,13 @@ pub fn replay(app: &ReplayedApp, load: &ReplayedLoad) -> Result<ReplayOutcome, S
 
 /// Leaves out what needs real images, disks or particular nodes.
 fn runnable(spec: &AppSpec) -> AppSpec {
-    AppSpec {
-        image_digest: format!("sha256:{:064x}", 0),
-        constraints: Vec::new(),
-        spread: None,
-        max_per_node: None,
-        mounts: Default::default(),
-        security: Default::default(),
-        egress_to: Vec::new(),
-        ..spec.clone()
-    }
+    let anywhere = AppSpec { constraints: Vec::new(), spread: None, max_per_node: None, ..spec.clone() };
+    anywhere.with_mounts_of(&AppSpec::default()).with_template(|template| {
+        template.main.image_digest = format!("sha256:{:064x}", 0);
+        template.main.security = Default::default();
+        template.network.egress = false;
+        template.network.egress_to = Vec::new();
+    })
 }
 
 impl Simulation {

@@ -298,7 +298,7 @@ pub(super) fn check_replicas(spec: &AppSpec, replicas: u32) -> Result<(), Refusa
     if replicas > MAX_REPLICAS {
         return Err(Refusal::BadSpec(format!("{replicas} replicas are too many; use at most {MAX_REPLICAS}")));
     }
-    if replicas > 1 && spec.mounts.has_one_writer() {
+    if replicas > 1 && spec.template.main.mounts.has_one_writer() {
         return Err(Refusal::BadSpec(format!(
             "app {name} has a volume with one writer; use 0 or 1 replicas, or set `shared: true` on the volume"
         )));
@@ -313,9 +313,10 @@ pub(super) fn check_replicas(spec: &AppSpec, replicas: u32) -> Result<(), Refusa
 
 /// The Compose translation sets `shared` when a second service only reads a volume, so in a project it does not prove that two writers are safe.
 fn may_be_only_writer(spec: &AppSpec) -> bool {
-    let writes = spec.mounts.volumes.iter().any(|volume| !volume.read_only) || spec.mounts.has_writable_host_folder();
+    let writes =
+        spec.volumes().iter().any(|volume| !volume.read_only) || spec.template.main.mounts.has_writable_host_folder();
     let is_single = matches!(spec.scale, Scale::Fixed { replicas: ..=1 });
-    writes && is_single && spec.release.recreates && spec.names.project.is_some()
+    writes && is_single && spec.release.recreates && spec.template.project.is_some()
 }
 
 /// Returns why an app file leads to this count.

@@ -247,7 +247,8 @@ impl Application<'_> {
             let has_own =
                 || self.model.images.get(&super::owned_key(tenant, name)).is_some_and(|own| own.digest == image.digest);
             let needs_shared = || self.model.access.isolated(&app.current.spec.tenant).is_none() || !has_own();
-            app.current.spec.image_digest == image.digest && (owner == tenant || owner.is_none() && needs_shared())
+            app.current.spec.template.main.image_digest == image.digest
+                && (owner == tenant || owner.is_none() && needs_shared())
         };
         if let Some(app) = self.model.apps.values().find(uses) {
             return Err(Refusal::ImageInUse { name: own_name.to_owned(), app: app.current.spec.name.clone() });

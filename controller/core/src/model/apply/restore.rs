@@ -95,7 +95,7 @@ impl Application<'_> {
 
     fn adopt_revision(&mut self, AdoptedRevision { app: id, number, declaration }: &AdoptedRevision) -> Outcome {
         let (spec, digest) = (&*declaration.spec, declaration.digest);
-        let version = spec.mounts.secrets.iter().map(|mount| mount.version).max().unwrap_or(0);
+        let version = spec.secrets().map(|(_, version)| version).max().unwrap_or(0);
         if version > self.model.last_secret_version {
             self.model.last_secret_version = skipped(version, self.gap(IDS_PER_INCARNATION));
         }

@@ -92,7 +92,8 @@ impl App {
     /// Returns whether this exit is news, and leaves a revision without a replica.
     pub fn is_ended_by(&self, ended: &TerminatedReplica) -> bool {
         let has_run = |revision: &Revision| {
-            revision.spec.like_docker.is_some() && (revision.runs_since..=revision.number).contains(&ended.revision)
+            revision.spec.template.like_docker.is_some()
+                && (revision.runs_since..=revision.number).contains(&ended.revision)
         };
         let is_latest = self.runs.last_exit.as_ref().is_none_or(|last| last.id < ended.id);
         let has_outlived_test = self.is_on_trial() && self.has_newest_exited();
@@ -111,7 +112,7 @@ impl App {
     /// revision of a rollout start in its place, so such services start at once.
     fn await_dependencies(&mut self) {
         let spec = &self.current.spec;
-        let is_plain = spec.job().is_none() && spec.release.before.is_none() && self.fallback().is_none();
+        let is_plain = spec.job().is_none() && spec.template.before_release.is_none() && self.fallback().is_none();
         self.runs.waits |= is_plain && !spec.release.depends_on.is_empty();
     }
 }

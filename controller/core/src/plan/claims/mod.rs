@@ -182,14 +182,14 @@ fn find(ctx: &mut LeaderContext<'_>, search: &mut Search, claim: Claim) -> Optio
         let home = view.model.volume_node(spec);
         let chain = &claim.chain(view);
         search.count_chain(view, chain);
-        let need = Need { claim, size: spec.resources, borrows_cpu: false, home, chain, suits: &suits };
+        let need = Need { claim, size: spec.resources(), borrows_cpu: false, home, chain, suits: &suits };
         let found = (class.class.eligible() > 0).then(|| search.find(view, &need))?;
         let may_borrow = || (claim.is_first || claim.is_trial) && may_borrow_cpu(view, app, claim.is_trial);
-        if found.is_some() || !may_borrow() || spec.resources.cpu == CpuMilli(0) {
+        if found.is_some() || !may_borrow() || spec.resources().cpu == CpuMilli(0) {
             return found;
         }
         let lends = |node| {
-            let fits = view.state.node(node).is_some_and(|status| spec.resources.fits(&status.facts.capacity));
+            let fits = view.state.node(node).is_some_and(|status| spec.resources().fits(&status.facts.capacity));
             fits && suits(node) && lends_cpu(view, app, node)
         };
         search.add_all_nodes(view);

@@ -161,7 +161,8 @@ fn has_ended(view: &ClusterView<'_>, id: ReplicaId, running: &RunningMove) -> bo
             .filter(|one| one.stage == RetirementStage::Parked && is_only_moved(view, replica, one));
         return parked.is_some_and(|one| view.now >= one.since + LONGEST_WAIT_FOR_IDLE);
     }
-    let declared = view.spec_of(&replica.origin()).map(|spec| spec.health.declared_start_time()).unwrap_or_default();
+    let declared =
+        view.spec_of(&replica.origin()).map(|spec| spec.template.main.health.declared_start_time()).unwrap_or_default();
     let is_in_time = view.now < running.since + view.limits.max_start_time.max(declared);
     let works = view.state.replicas.get(running.replacement).is_some_and(|new| {
         let is_staying =

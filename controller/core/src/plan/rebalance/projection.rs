@@ -304,7 +304,9 @@ fn has_jobs(status: &AppStatus) -> bool {
 fn keeps_data_on_node(declared: &App) -> bool {
     let spec = &declared.serving().spec;
     // Under Docker, a service neither loses its files nor runs twice without a change.
-    declared.has_volumes() || spec.mounts.has_writable_host_folder() || spec.like_docker.is_some()
+    declared.has_volumes()
+        || spec.template.main.mounts.has_writable_host_folder()
+        || spec.template.like_docker.is_some()
 }
 
 /// Returns whether a replica is idle, or will be soon after it has been parked. Under load, a server is idle only then.

@@ -84,8 +84,8 @@ fn a_revision_with_another_port_or_protocol_gets_no_requests_in_its_test() {
     for (port, protocol) in [(81, Protocol::Http), (80, Protocol::Http2)] {
         for mut next in [web("new"), with_steps(web("new"), &[(500, None)])] {
             let mut cluster = release(web("old"));
-            next.ports[0].port = port;
-            next.ports[0].protocol = protocol;
+            next.template.network.ports[0].port = port;
+            next.template.network.ports[0].protocol = protocol;
             cluster.accept(apply(next));
             serve(&mut cluster, 10, "new");
             assert_eq!(counts(&cluster), [0, 4]);

@@ -3,7 +3,7 @@
 use super::*;
 
 fn larger(cpu: u64) -> AppSpec {
-    AppSpec { resources: resources(cpu, 128), ..db("two") }
+    db("two").with_resources(resources(cpu, 128))
 }
 
 /// Returns a node with `db` and `other`, whose replicas need 5 s to stop.
@@ -33,7 +33,7 @@ fn the_additional_room_is_kept_while_the_old_replica_stops() {
         disturb(&mut cluster);
         cluster.run(Millis(2_000));
         let sources = cluster.running(cluster.app("db"));
-        let kept = AppBooking { app: cluster.app("db"), total: larger(1_500).resources, sources };
+        let kept = AppBooking { app: cluster.app("db"), total: larger(1_500).resources(), sources };
         assert_eq!(cluster.agents[&HOME].facts.bookings, [kept]);
         cluster.run(Millis(10_000));
         assert_eq!((serves(&cluster, "two"), count(&cluster, "web")), (true, 1));
@@ -103,7 +103,7 @@ fn a_release_that_waits_is_rolled_back_without_a_restart() {
     let old = cluster.running(cluster.app("db"));
     cluster.request(apply(AppSpec { rollback_after: Some(Millis(20_000)), ..larger(1_000) }));
     cluster.run(Millis(30_000));
-    assert_eq!(cluster.core.model().apps[&cluster.app("db")].current.spec.image, "one");
+    assert_eq!(cluster.core.model().apps[&cluster.app("db")].current.spec.template.main.image, "one");
     assert_eq!(cluster.running(cluster.app("db")), old);
 }
 
@@ -111,20 +111,20 @@ fn a_release_that_waits_is_rolled_back_without_a_restart() {
 fn ingresses_keep_the_ports_of_the_old_replica_while_it_serves() {
     let mut cluster = beside(app("web", 3));
     let mut next = larger(1_000);
-    next.ports[0].port += 1;
+    next.template.network.ports[0].port += 1;
     cluster.request(apply(next.clone()));
     let id = cluster.app("db");
     let other = add_target(&mut cluster, 100);
-    assert_eq!(cluster.agents[&other].published[&id].ports, db("one").ports);
+    assert_eq!(cluster.agents[&other].published[&id].ports, db("one").ports());
     cluster.elect_leader();
     for silent in [true, false] {
         cluster.agents.entry(HOME).or_default().silent = silent;
         cluster.run(Millis(2_000));
-        assert_eq!(cluster.agents[&other].published[&id].ports, db("one").ports);
+        assert_eq!(cluster.agents[&other].published[&id].ports, db("one").ports());
     }
     cluster.request(scale("web", 2));
     cluster.run(Millis(20_000));
-    assert_eq!(cluster.agents[&HOME].published[&id].ports, next.ports);
+    assert_eq!(cluster.agents[&HOME].published[&id].ports, next.ports());
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn nothing_moves_for_a_revision_that_may_not_use_the_node() {
 #[test]
 fn an_app_that_fills_its_node_can_get_a_volume() {
     let mut cluster = cluster();
-    cluster.request(apply(AppSpec { resources: resources(2_000, 128), ..app("db", 1) }));
+    cluster.request(apply(app("db", 1).with_resources(resources(2_000, 128))));
     cluster.run(Millis(8_000));
     apply_with_new_volume(&mut cluster, larger(2_000));
     cluster.run(Millis(8_000));

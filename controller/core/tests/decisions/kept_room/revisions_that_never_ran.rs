@@ -6,7 +6,7 @@ use super::*;
 
 fn sleeping(image: &str, cpu: u64) -> AppSpec {
     let policy = elastic(0, 1, Millis(2_000), vec![ScalingPolicy::Concurrency { target: 10 }]);
-    AppSpec { scale: Scale::Auto(policy), resources: resources(cpu, 128), ..db(image) }
+    AppSpec { scale: Scale::Auto(policy), ..db(image) }.with_resources(resources(cpu, 128))
 }
 
 fn runs(cluster: &TestCluster, image: &str) -> bool {
@@ -71,7 +71,7 @@ fn a_revision_that_cannot_be_launched_is_stopped_unless_its_program_may_have_run
 #[test]
 fn an_app_that_is_recreated_returns_if_its_new_revision_fits_nowhere() {
     let recreated = |image: &str, cpu| {
-        let mut spec = AppSpec { image: image.to_owned(), resources: resources(cpu, 128), ..app("web", 2) };
+        let mut spec = app("web", 2).with_image(image).with_resources(resources(cpu, 128));
         spec.release.recreates = true;
         spec
     };

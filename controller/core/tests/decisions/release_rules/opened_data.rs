@@ -4,14 +4,14 @@ use super::*;
 use crate::support::app::{digest, resources};
 
 fn recreated(image: &str) -> AppSpec {
-    let mut spec = AppSpec { image: image.to_owned(), ..app("web", 1) };
+    let mut spec = app("web", 1).with_image(image);
     spec.release.recreates = true;
     spec
 }
 
 /// Returns a cluster in which `next` has just been applied over a revision that works.
 fn releasing(next: AppSpec) -> TestCluster {
-    let mut cluster = started(AppSpec { image: "old".to_owned(), ..app("web", 1) });
+    let mut cluster = started(app("web", 1).with_image("old"));
     cluster.run(RELEASE);
     send(&mut cluster, apply(next));
     cluster
@@ -75,7 +75,7 @@ fn the_old_revision_does_not_start_while_a_fix_waits() {
 #[test]
 fn a_revision_that_fits_nowhere_does_not_return_to_the_one_before_a_migration() {
     for code in [0, 1] {
-        let too_large = AppSpec { resources: resources(900_000, 128), ..recreated("third") };
+        let too_large = recreated("third").with_resources(resources(900_000, 128));
         let mut cluster = releasing(migrating(recreated("new")));
         cluster.agents.values_mut().for_each(|agent| agent.never_ready = true);
         migrate(&mut cluster, code);

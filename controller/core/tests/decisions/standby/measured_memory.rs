@@ -5,8 +5,8 @@ use super::*;
 /// Returns the app `web` with one replica, which declares 128 MiB.
 fn single_with_limit(image: &str, limit_mib: u64) -> AppSpec {
     let mut web = spec("web", |bounds| (bounds.max, bounds.standby.replicas) = (1, 1));
-    web.limits.memory_limit = Some(Bytes(limit_mib << 20));
-    AppSpec { image: image.to_owned(), ..web }
+    web.template.main.limits.memory_limit = Some(Bytes(limit_mib << 20));
+    web.with_image(image)
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn starts_in_the_background_get_only_memory_that_is_known_to_be_free() {
         cluster.run(Millis(2_000));
         let with_standby = |replicas| {
             let mut web = spec("web", |bounds| (bounds.max, bounds.standby.replicas) = (20, replicas));
-            web.limits.memory_limit = Some(Bytes(512 << 20));
+            web.template.main.limits.memory_limit = Some(Bytes(512 << 20));
             apply(web)
         };
         cluster.request(with_standby(1));

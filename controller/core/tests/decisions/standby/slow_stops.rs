@@ -8,7 +8,8 @@ fn no_further_standby_replica_ends_meanwhile() {
     assert_eq!(counts(&cluster, web), (1, 3));
     cluster.agents.entry(NODE).or_default().stop_takes = Millis(25_000);
     let mut large = app("large", 1);
-    large.resources.memory = cluster.core.view().cluster().expect("it leads").free_on(NODE).memory + Bytes(1 << 20);
+    large.template.main.resources.memory =
+        cluster.core.view().cluster().expect("it leads").free_on(NODE).memory + Bytes(1 << 20);
     cluster.request(apply(large));
     cluster.run(Millis(40_000));
     assert_eq!((counts(&cluster, web), cluster.running(cluster.app("large")).len()), ((1, 2), 1));

@@ -24,28 +24,26 @@ pub fn app(name: &str, replicas: u32) -> AppSpec {
     AppSpec {
         name: name.to_owned(),
         tenant: "default".to_owned(),
-        image: "busybox".to_owned(),
-        image_digest: "sha256:00".to_owned(),
-        command: vec!["sleep".to_owned()],
-        args: Vec::new(),
-        env: BTreeMap::new(),
-        resources: resources(500, 128),
-        limits: ReplicaLimits {
-            processes: 100,
-            scratch: Bytes(1 << 20),
-            log: Bytes(1 << 20),
-            ..ReplicaLimits::default()
-        },
         scale: Scale::Fixed { replicas },
-        ports: vec![Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http, proxy_protocol: false }],
         stop_grace: Millis(5_000),
         drain_deadline: Millis(10_000),
         constraints: Vec::new(),
         spread: None,
         max_per_node: None,
-        on_disconnect: DisconnectPolicy::KeepRunning,
         ..AppSpec::default()
     }
+    .with_image("busybox")
+    .with_resources(resources(500, 128))
+    .with_ports(vec![Port { name: "http".to_owned(), port: 80, protocol: Protocol::Http, proxy_protocol: false }])
+    .with_template(|template| {
+        template.main.image_digest = "sha256:00".to_owned();
+        template.main.command = vec!["sleep".to_owned()];
+        template.main.args = Vec::new();
+        template.main.env = BTreeMap::new();
+        template.main.limits =
+            ReplicaLimits { processes: 100, scratch: Bytes(1 << 20), log: Bytes(1 << 20), ..ReplicaLimits::default() };
+        template.on_disconnect = DisconnectPolicy::KeepRunning;
+    })
 }
 
 pub fn elastic(min: u32, max: u32, idle_grace: Millis, policies: Vec<ScalingPolicy>) -> Autoscaling {
@@ -86,7 +84,7 @@ pub fn route(host: &str) -> Route {
 
 /// The digest of every spec with this image, so that a test can name a revision by its image.
 pub fn digest(image: &str) -> SpecDigest {
-    bellows_core::rules::spec_digest(&AppSpec { image: image.to_owned(), ..AppSpec::default() })
+    bellows_core::rules::spec_digest(&AppSpec::default().with_image(image))
 }
 
 pub fn apply(spec: AppSpec) -> Request {

@@ -62,7 +62,10 @@ const LATENCY: Millis = Millis(5);
 
 impl TestCluster {
     pub fn new(config: Config) -> Self {
-        Self::with_rules(config, Rules { spec_digest: |spec| app::digest(&spec.image), ..Rules::default() })
+        Self::with_rules(
+            config,
+            Rules { spec_digest: |spec| app::digest(&spec.template.main.image), ..Rules::default() },
+        )
     }
 
     pub fn with_rules(config: Config, rules: Rules) -> Self {
@@ -199,7 +202,7 @@ impl TestCluster {
             let mut revisions =
                 app.into_iter().flat_map(|app| [Some(&app.current), app.previous.as_ref(), app.last_good.as_ref()]);
             let spec = revisions.find_map(|revision| revision.filter(|revision| revision.digest == digest));
-            spec.map(|revision| revision.spec.resources).unwrap_or_default()
+            spec.map(|revision| revision.spec.resources()).unwrap_or_default()
         };
         let Some(agent) = self.agents.get_mut(&node).filter(|agent| !agent.silent) else {
             return;

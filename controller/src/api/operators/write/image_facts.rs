@@ -31,8 +31,8 @@ pub(super) fn add_image_facts(
     volumes: Option<ImageVolumes>,
 ) -> Result<(), Status> {
     // Without the config, the app would lose its health check and its volumes.
-    if facts.is_none() && (volumes.is_some() || app.spec.like_docker.is_some()) {
-        let image = &app.spec.image;
+    if facts.is_none() && (volumes.is_some() || app.spec.template.like_docker.is_some()) {
+        let image = &app.spec.template.main.image;
         return Err(Status::failed_precondition(format!(
             "cannot read the config of image {image}; load it again, or run `bellows apply --pull`. Nothing was changed"
         )));
@@ -48,7 +48,8 @@ impl Services {
     /// Returns what an app runs, with the facts of its image.
     pub(super) async fn running_app(&self, app: (String, String)) -> Result<AppRequest, Status> {
         let spec = *self.find_app(app).await?.serving().spec.clone();
-        let facts = self.images.facts(&spec.image_manifests.to_digests(&spec.image_digest)).await;
+        let facts =
+            self.images.facts(&spec.template.main.image_manifests.to_digests(&spec.template.main.image_digest)).await;
         Ok(AppRequest { image: facts.unwrap_or_default(), ..spec.into() })
     }
 
@@ -82,8 +83,8 @@ impl Services {
         }
         let locate = move |core: &Core| {
             let is_new = |tenant: &str, name: &str| !core.model().volumes.contains_key(&object_key(tenant, name));
-            let new = wanted.into_iter().filter(|(_, tenant, _, volume)| is_new(tenant, &volume.name));
-            new.filter_map(|(index, tenant, app, volume)| {
+            let new = wanted.into_iter().filter(|(_, tenant, _, (volume, _))| is_new(tenant, &volume.name));
+            new.filter_map(|(index, tenant, app, (volume, _))| {
                 Some((index, replicas_with_files(core, &tenant, &app, &volume.path)?, volume.path))
             })
             .collect::<Vec<_>>()
@@ -130,7 +131,7 @@ fn replicas_with_files(core: &Core, tenant: &str, app: &str, path: &str) -> Opti
     let view = core.view();
     let app = view.find_app(tenant, app)?;
     let cluster = view.cluster().filter(|cluster| !cluster.may_miss_replicas())?;
-    if app.serving().spec.mounts.covers(path) {
+    if app.serving().spec.template.main.mounts.covers(path) {
         return None;
     }
     let started = cluster.replicas_of(app.id).map(|(_, replica)| replica).filter(|replica| {

@@ -130,7 +130,7 @@ impl Services {
             AdmittedAction::Answer(outcome) => accepted(outcome)?,
             _ => {
                 let changed = || admission.apps.iter().filter(|app| app.changed).map(|app| &app.spec);
-                let images: BTreeMap<_, _> = changed().map(|spec| (&spec.image_digest, spec)).collect();
+                let images: BTreeMap<_, _> = changed().map(|spec| (&spec.template.main.image_digest, spec)).collect();
                 for spec in images.into_values() {
                     self.images.require_known(spec).await?;
                 }
@@ -182,7 +182,7 @@ fn app_request(by: &ApiCall, app: AppToApply) -> Result<AppRequest, Status> {
     let default_memory = spec.default_memory;
     let ports_without_protocol = spec.ports_without_protocol.iter().copied().collect();
     let spec: AppSpec = convert_required("spec", Some(spec))?;
-    check_name("spec.image", spec.image.clone())?;
+    check_name("spec.image", spec.template.main.image.clone())?;
     let expected = app.expected_generation.map(Generation);
     Ok(AppRequest { expected, default_memory, ports_without_protocol, ..spec.into() })
 }
@@ -190,7 +190,7 @@ fn app_request(by: &ApiCall, app: AppToApply) -> Result<AppRequest, Status> {
 fn admitted_state(known: Option<&App>, app: &AdmittedApp) -> AppChanged {
     AppChanged {
         changed: app.changed,
-        image_digest: app.spec.image_digest.clone(),
+        image_digest: app.spec.template.main.image_digest.clone(),
         notice: app.notices.join("; "),
         ..known.map(state_of).unwrap_or_default()
     }
@@ -201,7 +201,7 @@ fn state_of(app: &App) -> AppChanged {
         id: app.id.0,
         generation: app.generation.0,
         revision: app.current.number.0,
-        image_digest: app.current.spec.image_digest.clone(),
+        image_digest: app.current.spec.template.main.image_digest.clone(),
         ..AppChanged::default()
     }
 }

@@ -71,8 +71,9 @@ impl Services {
 
     /// Returns the newest versions of those secrets that the apps want as variables and that cannot be one.
     pub(crate) async fn unfit_secrets(&self, apps: &[AppRequest]) -> Result<BTreeSet<u32>, Status> {
-        let mounts =
-            apps.iter().flat_map(|app| app.spec.mounts.secrets.iter().map(move |mount| (&app.spec.tenant, mount)));
+        let mounts = apps
+            .iter()
+            .flat_map(|app| app.spec.template.main.mounts.secrets.iter().map(move |mount| (&app.spec.tenant, mount)));
         let keys: BTreeSet<String> = mounts
             .filter(|(_, mount)| !mount.env.is_empty())
             .map(|(tenant, mount)| object_key(tenant, &mount.name))

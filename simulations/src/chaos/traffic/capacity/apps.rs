@@ -71,7 +71,7 @@ fn fixed_app(random: &mut RandomStream) -> SimulatedApp {
 /// While its clients are active, its queue has `burst` jobs.
 fn queue_worker(random: &mut RandomStream) -> SimulatedApp {
     let mut spec = base_spec(1, one_of(random, &[100, 200]));
-    spec.ports.clear();
+    spec.template.network.ports.clear();
     spec.traffic.routes.clear();
     spec.scale = autoscaling(0, 8, ScalingPolicy::Concurrency { target: 1 }, random);
     if let Scale::Auto(bounds) = &mut spec.scale {
@@ -93,14 +93,10 @@ fn queue_worker(random: &mut RandomStream) -> SimulatedApp {
 fn database(random: &mut RandomStream) -> SimulatedApp {
     let mut spec = base_spec(2, one_of(random, &[100, 200]));
     spec.scale = autoscaling(one_of(random, &[0, 0, 1]) as u32, 1, ScalingPolicy::Concurrency { target: 100 }, random);
-    spec.mounts.volumes.push(VolumeMount {
-        name: "data".to_owned(),
-        path: "/data".to_owned(),
-        size_bytes: 32 << 20,
-        read_only: false,
-        no_copy: false,
-        shared: false,
-    });
+    spec.add_volume(
+        VolumeMount { name: "data".to_owned(), path: "/data".to_owned(), ..VolumeMount::default() },
+        Bytes(32 << 20),
+    );
     SimulatedApp::new(spec, program(one_of(random, &[300, 3_000]), 100, WorkKind::Requests, 200), load(4_000, 1))
 }
 

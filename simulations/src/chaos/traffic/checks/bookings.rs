@@ -168,7 +168,7 @@ impl Simulation {
             let own = known.bookings.iter().find(|booking| Some(booking.app) == id);
             let free = known.capacity.memory - known.runtime.reserved().memory - self.booked_for_others(server, id);
             own.is_some_and(|own| self.memory_on(server, |replica, _| own.sources.contains(&replica)) == Bytes(0))
-                && self.traffic.apps[index].spec.resources.memory <= free
+                && self.traffic.apps[index].spec.resources().memory <= free
                 && !self.awaits_cpu_for_higher_priority(server, index)
         };
         let waits = self.waits_for_first_replica(index) && self.open_servers().any(is_ready);

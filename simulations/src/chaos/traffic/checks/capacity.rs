@@ -177,9 +177,9 @@ impl Simulation {
     /// Only memory counts, because a first replica borrows CPU.
     fn could_get_capacity(&self, server: ServerIndex, index: AppIndex) -> bool {
         let (known, app) = (&self.servers[server], &self.traffic.apps[index]);
-        let is_home = app.spec.mounts.volumes.is_empty() || !known.disk.report().files.is_empty();
+        let is_home = app.spec.volumes().is_empty() || !known.disk.report().files.is_empty();
         let mut obtainable = known.capacity.memory - known.runtime.reserved().memory;
-        let mut claimed = self.booked_for_others(server, None) + app.spec.resources.memory;
+        let mut claimed = self.booked_for_others(server, None) + app.spec.resources().memory;
         let mut taken: BTreeMap<AppIndex, u32> = BTreeMap::new();
         for (attempt, program) in self.traffic.programs.iter().filter(|(_, one)| one.server == server) {
             let other = &self.traffic.apps[program.app];
@@ -187,21 +187,21 @@ impl Simulation {
                 // A standby replica that is to wake, saves its data or shuts down needs all of its memory.
                 let needs_all = self.waits_for_room(server, attempt.0)
                     || program.has_stop_signal
-                    || !other.spec.mounts.volumes.is_empty();
+                    || !other.spec.volumes().is_empty();
                 let resident =
                     known.runtime.processes.get(attempt).map_or(Bytes(0), |process| process.memory(self.now));
-                claimed += if needs_all { other.spec.resources.memory } else { resident };
+                claimed += if needs_all { other.spec.resources().memory } else { resident };
                 continue;
             }
             let taken = taken.entry(program.app).or_default();
             if self.may_take(index, program, *taken) {
                 *taken += 1;
-                obtainable += other.spec.resources.memory;
+                obtainable += other.spec.resources().memory;
             }
         }
         is_home
             && !self.awaits_cpu_for_higher_priority(server, index)
-            && app.spec.resources.fits(&known.capacity)
+            && app.spec.resources().fits(&known.capacity)
             && claimed <= obtainable
     }
 

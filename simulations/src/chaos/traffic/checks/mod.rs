@@ -114,6 +114,6 @@ impl Simulation {
     }
 
     fn has_room_for(&self, server: ServerIndex, app: AppIndex) -> bool {
-        self.traffic.apps[app].spec.resources.fits(&self.free_room(server))
+        self.traffic.apps[app].spec.resources().fits(&self.free_room(server))
     }
 }

@@ -99,7 +99,7 @@ impl Simulation {
 
     /// Room for a single replica may have been freed a moment ago.
     fn is_cluster_full(&self, app: AppIndex) -> bool {
-        let need = self.traffic.apps[app].spec.resources.cpu.0;
+        let need = self.traffic.apps[app].spec.resources().cpu.0;
         !self.open_servers().any(|server| self.free_room(server).cpu.0 >= 1_000 + need)
     }
 
@@ -147,7 +147,7 @@ impl Simulation {
     /// Asks each ingress where it would send its first request for the app if the leader were gone.
     fn check_fallback(&mut self, index: AppIndex) {
         let app = &self.traffic.apps[index];
-        let Some(id) = self.app_id(index).filter(|_| !app.spec.ports.is_empty()) else { return };
+        let Some(id) = self.app_id(index).filter(|_| !app.spec.ports().is_empty()) else { return };
         let serves = |one: &RunningProgram| {
             one.was_ready && one.is_loaded && one.retired.is_none() && one.failed_check_at.is_none()
         };

@@ -105,7 +105,7 @@ impl Simulation {
     pub(super) fn shutting_down_in_standby(&self, server: ServerIndex) -> Resources {
         let all = self.traffic.programs.values().filter(|one| one.server == server);
         let stopping = all.filter(|one| one.has_stop_signal && one.standby.swapped.is_some());
-        stopping.fold(Resources::default(), |sum, one| sum + self.traffic.apps[one.app].spec.resources)
+        stopping.fold(Resources::default(), |sum, one| sum + self.traffic.apps[one.app].spec.resources())
     }
 
     /// Another replica with a volume keeps its memory reserved in standby, because it may write all of it when it
@@ -113,7 +113,7 @@ impl Simulation {
     fn kept_for_volumes_in_standby(&self, beside: &RunningProgram) -> Bytes {
         let others = self.traffic.programs.values().filter(|one| one.server == beside.server && one.app != beside.app);
         let specs = others.filter(|one| one.standby.swapped.is_some()).map(|one| &self.traffic.apps[one.app].spec);
-        specs.filter(|spec| !spec.mounts.volumes.is_empty()).fold(Bytes(0), |sum, spec| sum + spec.resources.memory)
+        specs.filter(|spec| !spec.volumes().is_empty()).fold(Bytes(0), |sum, spec| sum + spec.resources().memory)
     }
 
     /// Counts the growth of the other standby replicas and their shutdowns, as their agent does.
@@ -123,7 +123,7 @@ impl Simulation {
         needed.memory = needed.memory.max(used.memory);
         needed += self.shutting_down_in_standby(running.server);
         needed.memory += self.kept_for_volumes_in_standby(running);
-        (needed + self.traffic.apps[running.app].spec.resources).fits(&server.capacity)
+        (needed + self.traffic.apps[running.app].spec.resources()).fits(&server.capacity)
             && server.bookings.iter().all(|booking| Some(booking.app) == self.app_id(running.app))
     }
 }

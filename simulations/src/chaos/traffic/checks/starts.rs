@@ -127,7 +127,7 @@ impl Simulation {
     pub(in crate::chaos::traffic) fn check_placement(&mut self, attempt: Attempt) {
         let Some(&RunningProgram { app, server, started_at, .. }) = self.traffic.programs.get(&attempt) else { return };
         let spec = &self.traffic.apps[app].spec;
-        if spec.spread.is_some() || !spec.mounts.volumes.is_empty() || !self.is_undisturbed(started_at) {
+        if spec.spread.is_some() || !spec.volumes().is_empty() || !self.is_undisturbed(started_at) {
             return;
         }
         let outside = self.traffic.outside_load.get(&server);
