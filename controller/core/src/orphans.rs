@@ -39,7 +39,7 @@ pub struct Orphan<'a> {
 
 #[derive(Clone, Debug)]
 pub enum OrphanSubject<'a> {
-    /// `newest` has the highest revision. Its spec is missing if its agent is too old to send it.
+    /// `newest` has the highest revision. Its spec is missing if its agent has not sent it.
     Replicas {
         all: Vec<&'a Replica>,
         newest: &'a Replica,

@@ -90,7 +90,6 @@ async fn default_memory_changes_no_app_that_is_applied_again() {
     let test = TestController::new().await;
     test.load_image("web:1").await;
     let mut client = test.operator().await;
-    // Earlier versions sent the whole spec, without a limit.
     client.apply(apply(spec("old", "web:1", 1))).await.expect("applied");
     for (name, changed) in [("old", false), ("new", true), ("new", false)] {
         let same = AppSpec { default_memory: true, ..spec(name, "web:1", 1) };

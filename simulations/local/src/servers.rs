@@ -53,7 +53,7 @@ pub fn serve(program: &Path, plan: &Plan, host: &Host, token: Option<&str>) -> R
         let folders = program.parent().map(Path::to_owned).into_iter().chain(std::env::split_paths(&rest));
         command.env("PATH", std::env::join_paths(folders).unwrap_or_else(|_| rest.clone()));
     }
-    // Not a flag, because the program may be an earlier release.
+    // Not a flag, because the program may be the previous release.
     command.env("BELLOWS_IGNORE_MACHINE_LOAD", "true");
     command.env_remove("BELLOWS_TOKEN");
     if let Some(token) = token {

@@ -1,4 +1,4 @@
-//! No data is lost under faults and restored backups, and the simulator finds the two ways in which earlier releases lost some.
+//! No data is lost under faults and restored backups, and the simulator finds two injected bugs that lose some.
 
 use std::ops::Range;
 

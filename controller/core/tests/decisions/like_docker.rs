@@ -198,14 +198,11 @@ fn a_port_is_refused_until_it_has_been_open_and_a_successor_must_open_it() {
 }
 
 #[test]
-fn a_deployed_service_gets_the_rules_and_its_volume_only_with_a_change_that_loses_no_files() {
+fn a_deployed_service_gets_its_volume_only_if_it_loses_no_files() {
     let (mut cluster, _) = cluster();
     deploy(&mut cluster, apply(app("db", 1)));
     let before = stored(&cluster, "db");
-    let unchanged = cluster.request(with_image(service("db"), false));
-    assert!(matches!(unchanged, Some(Outcome::App { changed: false, .. })), "{unchanged:?}");
-
-    let refused = cluster.request(with_image(changed(service("db")), false));
+    let refused = cluster.request(with_image(service("db"), false));
     let advice = "`bellows volume fill db--data db:/data`";
     assert!(
         matches!(&refused, Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains(advice)),

@@ -21,8 +21,8 @@ use crate::{dev, execution, logging, output, units};
 
 const AFTER: &str = "\
 Needs root. SIGTERM and Ctrl-C stop the agent only: its replicas and its ingress keep serving, and the next agent with the same --state adopts them. \
-An upgrade therefore restarts no replica. From version 0.3 on, it also drops no request; an upgrade from 0.2 or earlier closes the node's \
-connections. To remove a server, run `bellows drain NODE --wait`, then `bellows node rm NODE`.
+An upgrade therefore restarts no replica and drops no request. \
+To remove a server, run `bellows drain NODE --wait`, then `bellows node rm NODE`.
 
 Examples:
   bellows agent --controller 10.0.0.5:7400 --token \"$TOKEN\" --label zone=a

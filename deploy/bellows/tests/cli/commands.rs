@@ -238,19 +238,6 @@ fn apply_sends_what_the_file_says() {
 }
 
 #[test]
-fn an_old_controller_checks_all_apps_before_it_gets_one() {
-    let mock = MockController::start();
-    mock.fail_next(tonic::Status::unimplemented("an earlier release"));
-    let yaml = "name: web\nimage: web\n---\nname: db\nimage: db\n";
-    assert_eq!(bellows_with_stdin(mock.home.path(), &["apply", "-f", "-"], yaml).code, 0);
-    let mut requests = mock.requests();
-    requests.retain(|request| request.starts_with("Apply "));
-    let dry_runs: Vec<_> = requests.iter().map(|request| request.contains("dry_run: true")).collect();
-    assert_eq!(dry_runs, [true, true, false, false]);
-    assert_ne!(key(&requests[2]), key(&requests[3]), "each app has a key of its own");
-}
-
-#[test]
 fn apply_dry_run_and_expectation() {
     let mock = MockController::start();
     let yaml = "name: web\nimage: web:1.2\nreplicas: 5\n";

@@ -79,7 +79,7 @@ fn files_in_a_folder_without_a_volume_are_saved_before_anything_replaces_the_rep
     compose("a");
     project.write("key", "one");
     assert!(run("secret set shop-key --file key").status.success());
-    // Earlier releases make this of the file.
+    // The service runs without a volume for its `VOLUME`.
     let imported: serde_json::Value = serde_json::from_slice(&run("import").stdout).expect("JSON");
     let lines = imported["app_file"].as_str().expect("text").lines();
     let old: Vec<_> =
@@ -87,11 +87,7 @@ fn files_in_a_folder_without_a_volume_are_saved_before_anything_replaces_the_rep
     cli.apply(&old.join("\n"), &["--wait"]);
     cli.exec("shop-db", &["busybox", "sh", "-c", "busybox mkdir -p /data; echo rows >/data/file"]);
 
-    let unchanged = text(&run("apply -f .").stdout);
-    assert!(
-        unchanged.contains("\"changed\": false") && unchanged.contains("volume fill shop--db--data shop-db:/data"),
-        "{unchanged}"
-    );
+    assert!(text(&run("apply -f .").stderr).contains("volume fill shop--db--data shop-db:/data"));
     let is_refused = |line| assert!(text(&run(line).stderr).contains("would delete"), "{line}");
     is_refused("project stop");
     project.write("key", "two");

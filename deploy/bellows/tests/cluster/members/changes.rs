@@ -98,16 +98,16 @@ fn the_group_survives_a_restart_at_new_addresses() {
 fn features_switch_on_when_the_last_member_offers_them() {
     machine(&["busybox"]);
     let (old, level) =
-        (["--feature-level", "1"], |group: &Controllers| group.cli.json(&["member", "list"])["feature_level"].clone());
+        (["--feature-level", "11"], |group: &Controllers| group.cli.json(&["member", "list"])["feature_level"].clone());
     let mut group = Controllers::new().with_three(&old);
     for (server, flags) in [(2, &old[..]), (1, &[]), (2, &[])] {
-        assert_eq!(level(&group), 1);
+        assert_eq!(level(&group), 11);
         assert!(group.running.remove(&server).expect("it runs").end().success());
         group.cli.json(&["scale", "app", &server.to_string()]);
         group.start(server, flags);
         group.leader(&[1, 2, 3]);
     }
-    eventually(|| (level(&group) == 11).then_some(()).ok_or("still level 1".to_owned()));
+    eventually(|| (level(&group) == 12).then_some(()).ok_or("still level 11".to_owned()));
     group.kill(2);
-    group.refuses(2, &old, "uses feature level 11");
+    group.refuses(2, &old, "uses feature level 12");
 }
