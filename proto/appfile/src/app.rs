@@ -20,11 +20,19 @@ const DESCRIPTION: &str =
     "A Bellows app. It has at most 256 KiB, each list and mapping at most 1,024 elements, an app file at most 4 MiB";
 
 /// Fields that are missing here are printed at the position at which they are added.
-pub const PRINT_ORDER: &str = "name tenant project kind labels image build command args env schedule retries deadline replicas policy resources \
-    user workdir hostname extra_hosts read_only init shm_size ulimits sysctls security \
-    ports all_ports aliases routes concurrency hold slow_start sticky allow egress files secrets volumes image_volumes host_folders \
-    tmpfs health like_docker logs prometheus constraints spread max_per_node priority disruption_budget stop_signal stop_grace drain_deadline \
-    depends_on before_release strategy min_ready canary stop_on_errors rollback_after when_cut_off";
+const PRINT_ORDER: [&str; 3] = [
+    "name tenant project kind labels image build command args env schedule retries deadline replicas policy resources",
+    container::PRINT_ORDER,
+    "security ports all_ports aliases routes concurrency hold slow_start sticky allow egress files secrets volumes \
+    image_volumes host_folders tmpfs health like_docker logs prometheus constraints spread max_per_node priority \
+    disruption_budget stop_signal stop_grace drain_deadline depends_on before_release strategy min_ready canary \
+    stop_on_errors rollback_after when_cut_off",
+];
+
+/// Returns the names of an app's fields, in the order in which they are printed.
+pub fn field_names() -> impl Iterator<Item = &'static str> {
+    PRINT_ORDER.into_iter().flat_map(str::split_whitespace)
+}
 
 thread_local! {
     /// The format of one document.
@@ -86,7 +94,7 @@ fn format() -> ValueFormat<DeclaredApp> {
     let mut app = app.inside(|declared: &mut DeclaredApp| &mut declared.spec);
     image_build::add_fields(&mut app);
     app.print_style(print::DOCUMENT);
-    app.print_order(|_| PRINT_ORDER.split_whitespace().collect());
+    app.print_order(|_| field_names().collect());
     app.build()
         .with_schema(json!({ "title": "App", "description": DESCRIPTION }))
         .with_schema(policy::app_schema_rules())

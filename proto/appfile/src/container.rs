@@ -16,6 +16,7 @@ use super::scalars::{boolean, keyword, non_empty_text, scalar_schema, size, text
 use super::value_format::ValueFormat;
 use super::yaml::{YamlValue, shorten};
 
+pub const PRINT_ORDER: &str = "user workdir hostname extra_hosts read_only init shm_size ulimits sysctls";
 const ULIMITS: &str = "Resource limits of the processes, by their names";
 const SYSCTLS: &str = "Kernel settings of the app's own network and IPC namespace";
 

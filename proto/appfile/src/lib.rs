@@ -17,6 +17,7 @@
 //!
 //! 1. Add it to its message in `proto/bellows/types.proto`. Its default must encode to nothing, so that existing apps keep their digest.
 //! 2. Add it to its part in `proto/types/src/app`. The part's file has the type, its validation and its wire conversion.
+//!    A part of `ReplicaTemplate` starts a rollout when it changes, and no other part does.
 //!    The range of a number goes into `bounds.rs` there.
 //! 3. Describe it here, in the module of its block:
 //!

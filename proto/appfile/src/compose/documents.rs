@@ -4,7 +4,7 @@ use super::draft::ProjectSecret;
 use super::findings::ComposeFindings;
 use super::load::ComposeOptions;
 use super::tree::{Tree, TreeValue};
-use crate::app::{self, PRINT_ORDER};
+use crate::app;
 use crate::block::Problems;
 use crate::yaml::{Position, YamlNode, YamlValue};
 use crate::{DeclaredApp, print};
@@ -77,9 +77,7 @@ pub fn print(documents: &[Tree], secrets: &[ProjectSecret]) -> String {
     let commands = secrets.iter().map(|secret| format!("# Before applying this file: {}\n", secret.command));
     let documents = documents.iter().map(|document| {
         let mut fields: Vec<_> = document.fields().iter().collect();
-        fields.sort_by_key(|(name, _)| {
-            PRINT_ORDER.split_whitespace().position(|field| field == name).unwrap_or(usize::MAX)
-        });
+        fields.sort_by_key(|(name, _)| app::field_names().position(|field| field == name).unwrap_or(usize::MAX));
         print::block(print::DOCUMENT, fields.into_iter().map(|(name, value)| (name, field_value(value))))
     });
     commands.chain([documents.collect::<Vec<_>>().join("---\n")]).collect()

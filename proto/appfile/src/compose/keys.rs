@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::draft::AppDraft;
 use super::findings::ComposeFindings;
 use super::tree::{ComposeResult, Tree, is_foreign_extension};
-use crate::app::PRINT_ORDER;
+use crate::app;
 use crate::block::{closest, join};
 
 const TRANSLATED: &str = "image command entrypoint environment env_file labels label_file profiles extends x-bellows \
@@ -97,7 +97,7 @@ fn check_block(block: &Tree, path: &str, findings: &mut ComposeFindings) -> Comp
     for (key, value) in block.map()?.iter().filter(|(key, _)| !is_foreign_extension(key)) {
         let result = if known.contains(&key.as_str()) {
             check_block(value, &join(path, key), findings)
-        } else if closest(key, &known).is_none() && PRINT_ORDER.split_whitespace().any(|field| field == key) {
+        } else if closest(key, &known).is_none() && app::field_names().any(|field| field == key) {
             value.refuse("is a field of app files; move it into the service's `x-bellows`")
         } else {
             Err(value.unknown("key", key, &known))

@@ -42,6 +42,14 @@ pub struct Ulimit {
 }
 
 impl ContainerOptions {
+    /// Makes the names that match resolve through the cluster, and no longer to the container itself.
+    pub(super) fn give_up_names(&mut self, matches: impl Fn(&String) -> bool) {
+        self.extra_hosts.retain(|name, address| address != OWN_ADDRESS || !matches(name));
+        if matches(&self.hostname.to_lowercase()) {
+            self.hostname.clear();
+        }
+    }
+
     pub(super) fn validate(&self, validator: &mut Validator) {
         let path = &self.working_dir;
         validator.require(

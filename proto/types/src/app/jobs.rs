@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::{self, is_name};
-use super::container::OWN_ADDRESS;
 use super::validate::{NAME_RULE, Validator, number};
 use super::{AppSpec, CanaryStep, HealthChecks, Scale, Traffic};
 use crate::units::Millis;
@@ -118,15 +117,10 @@ impl AppSpec {
     /// Returns the spec for a run of this app. It keeps the name, so that it gets the app's secrets and may call what the app may call.
     pub fn for_run(&self, options: RunOptions) -> Self {
         // The app's names must lead to its replicas, as in `bellows run db -- psql -h db`.
-        let mut container = self.template.main.options.clone();
         let names_app = |name: &String| self.job().is_none() && (*name == self.name || self.aliases.contains(name));
-        container.extra_hosts.retain(|name, address| address != OWN_ADDRESS || !names_app(name));
-        if names_app(&container.hostname.to_lowercase()) {
-            container.hostname.clear();
-        }
         let mut template = self.template.clone();
         template.kind = AppKind::Run(options);
-        template.main.options = container;
+        template.main.options.give_up_names(names_app);
         template.main.health = HealthChecks::default();
         template.network.ports.clear();
         template.network.all_ports = false;
