@@ -1,7 +1,5 @@
 //! Runs builders. A signal becomes an error, so that the caller removes its temporary files.
 
-#![expect(clippy::disallowed_methods, reason = "escapes the builder's output as a stream")]
-
 use std::io::Write;
 use std::process::{Command, ExitStatus, Stdio};
 
@@ -84,6 +82,7 @@ impl BuilderProcess {
     }
 
     /// Prints the output until the builder exits. A process that it leaves behind may keep the pipe open, so its end is not awaited.
+    #[expect(clippy::disallowed_methods, reason = "escapes the builder's output as a stream")]
     async fn wait(&mut self) -> std::io::Result<ExitStatus> {
         let mut buffer = vec![0; PIPE_BYTES];
         let status = loop {

@@ -3,8 +3,6 @@
 //! All text passes through [`escape`] here, so that callers need not know which parts come from apps, files or servers.
 //! `clippy.toml` refuses other ways to print.
 
-#![expect(clippy::disallowed_methods, reason = "escapes for all others")]
-
 mod table;
 
 use std::io::{IsTerminal, Write};
@@ -48,25 +46,30 @@ pub fn line(text: &str) -> Result<(), Failure> {
 }
 
 /// Prints text that has its own line ends.
+#[expect(clippy::disallowed_methods, reason = "escapes for all others")]
 pub fn text(text: &str) -> Result<(), Failure> {
     bytes(escape::text(text).as_bytes())
 }
 
 /// Returns whether stdout is a terminal.
+#[expect(clippy::disallowed_methods, reason = "prints nothing")]
 pub fn is_terminal() -> bool {
     std::io::stdout().is_terminal()
 }
 
+#[expect(clippy::disallowed_methods, reason = "prints nothing")]
 pub fn stderr_is_terminal() -> bool {
     std::io::stderr().is_terminal()
 }
 
 /// Clears a terminal, or prints an empty line elsewhere.
+#[expect(clippy::disallowed_methods, reason = "the control sequence is a constant")]
 pub fn next_screen() -> Result<(), Failure> {
     bytes(if is_terminal() { b"\x1b[H\x1b[2J" } else { b"\n" })
 }
 
 /// Prints bytes unchanged. Only for terminal sessions, and for data that goes to a pipe or a file.
+#[expect(clippy::disallowed_methods, reason = "the one place that writes to stdout")]
 pub fn bytes(data: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     out.write_all(data)?;
@@ -78,10 +81,12 @@ pub fn progress_bar(json: bool) -> indicatif::ProgressBar {
     if json || !stderr_is_terminal() { indicatif::ProgressBar::hidden() } else { indicatif::ProgressBar::new(0) }
 }
 
+#[expect(clippy::disallowed_methods, reason = "escapes for all others")]
 pub fn set_bar_prefix(bar: &indicatif::ProgressBar, text: &str) {
     bar.set_prefix(escape::one_line(text));
 }
 
+#[expect(clippy::disallowed_methods, reason = "escapes for all others")]
 pub fn set_bar_message(bar: &indicatif::ProgressBar, text: &str) {
     bar.set_message(escape::one_line(text));
 }

@@ -1,7 +1,5 @@
 //! `bellows exec`.
 
-#![expect(clippy::disallowed_methods, reason = "a terminal session passes bytes")]
-
 mod terminal;
 
 use std::collections::BTreeMap;
@@ -240,6 +238,7 @@ fn no_signal_handler(error: &std::io::Error) -> Failure {
 }
 
 /// Prints the program's output and returns its exit code.
+#[expect(clippy::disallowed_methods, reason = "a terminal session passes bytes")]
 async fn print_output(mut responses: Streaming<ExecResponse>) -> Result<u8, Failure> {
     loop {
         let response =

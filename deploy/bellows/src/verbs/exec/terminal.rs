@@ -34,6 +34,7 @@ impl Drop for RawTerminal {
 }
 
 /// Returns the terminal's size, or 80 x 24 without a terminal.
+#[expect(clippy::disallowed_methods, reason = "prints nothing")]
 pub fn window() -> Window {
     let sizes = [tcgetwinsize(std::io::stdout()), tcgetwinsize(std::io::stdin()), tcgetwinsize(std::io::stderr())];
     let size = sizes.into_iter().flatten().find(|size| size.ws_col > 0 && size.ws_row > 0);

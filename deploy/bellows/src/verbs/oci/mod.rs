@@ -3,8 +3,6 @@
 //! Callers (podman, conmon, containerd) start a process for each command and wait for it. So `main` handles it first, without threads, an async runtime or
 //! logging.
 
-#![expect(clippy::disallowed_methods, reason = "answers podman and containerd in the formats of runc")]
-
 mod arguments;
 mod report;
 mod sealed;
@@ -123,6 +121,7 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     std::fs::read(path).map_err(|error| anyhow::anyhow!("cannot read {}: {error}", path.display()))
 }
 
+#[expect(clippy::disallowed_methods, reason = "answers podman and containerd in the formats of runc")]
 fn print(value: &serde_json::Value) -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "{value:#}")?;
     Ok(())

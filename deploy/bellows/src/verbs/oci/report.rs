@@ -29,6 +29,7 @@ impl Report {
         self.tell("warning", &error_chain(error));
     }
 
+    #[expect(clippy::disallowed_methods, reason = "answers podman and containerd in the formats of runc")]
     fn tell(&self, level: &str, message: &str) {
         let mut stderr = std::io::stderr();
         let written = writeln!(stderr, "bellows-oci: {level}: {}", output::escape::text(message));

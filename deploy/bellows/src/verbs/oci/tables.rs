@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::arguments::TableFormat;
 
 /// Prints the members of the specification and those that callers expect in addition.
+#[expect(clippy::disallowed_methods, reason = "answers podman and containerd in the formats of runc")]
 pub fn state(container: &ContainerStatus) -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "{:#}", whole(container)?)?;
     Ok(())
@@ -25,6 +26,7 @@ fn created(container: &ContainerStatus) -> String {
     jiff::Timestamp::from_millisecond(ms).unwrap_or_default().to_string()
 }
 
+#[expect(clippy::disallowed_methods, reason = "answers podman and containerd in the formats of runc")]
 pub fn list(containers: &[ContainerStatus], format: TableFormat, quiet: bool) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     if quiet {
@@ -58,6 +60,7 @@ pub fn list(containers: &[ContainerStatus], format: TableFormat, quiet: bool) ->
 }
 
 /// Prints process ids, or the lines of ps(1) for them.
+#[expect(clippy::disallowed_methods, reason = "answers podman and containerd in the formats of runc")]
 pub fn processes(pids: &[u32], format: TableFormat, words: &[String]) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     if format == TableFormat::Json {
