@@ -79,8 +79,14 @@ async fn count_replica_seconds<T>(
     Ok(sum)
 }
 
+struct HpaResult {
+    measures: ReplayMeasures,
+    /// The replay's own percentiles round differently from those of the real cluster beside it.
+    p99_ms: f64,
+}
+
 /// Applies HPA's rules to the arrivals. Replicas count until the last response, as they do for the real cluster.
-fn simulate_hpa(arrivals: &[Duration]) -> ReplayMeasures {
+fn simulate_hpa(arrivals: &[Duration]) -> HpaResult {
     let millis = |duration: Duration| Millis(duration.as_millis() as u64);
     let app = ModelledApp {
         min: 1,
@@ -94,23 +100,27 @@ fn simulate_hpa(arrivals: &[Duration]) -> ReplayMeasures {
     let load = ReplayedLoad::new(arrivals.iter().map(|at| millis(*at).0).collect(), 0);
     let outcome = models::hpa(&app, &load);
     let ends = load.arrivals.iter().zip(&outcome.latencies).filter_map(|(at, took)| Some(Millis(*at) + (*took)?));
-    ReplayMeasures::of(&outcome, Lateness::After(millis(LATE)), |_| app.service_time, ends.max().unwrap_or_default())
+    let length = ends.max().unwrap_or_default();
+    let mut took: Vec<f64> = outcome.latencies.iter().flatten().map(|took| took.0 as f64).collect();
+    HpaResult {
+        measures: ReplayMeasures::of(&outcome, Lateness::After(millis(LATE)), |_| app.service_time, length),
+        p99_ms: quantile(&mut took, 990),
+    }
 }
 
-fn rows(responses: &[Response], replica_seconds: f64, hpa: &ReplayMeasures) -> Vec<Row> {
+fn rows(responses: &[Response], replica_seconds: f64, hpa: &HpaResult) -> Vec<Row> {
     const RULE: &str = "the rule of Kubernetes' HPA, simulated";
     let name = |what: &str| format!("flash crowd of {} requests: {what}", responses.len());
     let late = responses.iter().filter(|response| response.failed || response.took > LATE).count();
     let failed = responses.iter().filter(|response| response.failed).count();
     let mut took: Vec<f64> = responses.iter().map(|response| response.took.as_secs_f64() * 1e3).collect();
-    let hpa_p99_ms = hpa.p99_ms.unwrap_or_default().0;
     let busy = responses.len() as f64 * SERVICE.as_secs_f64();
     vec![
-        Row::new(name("late or failed"), late as f64, "requests").beside(RULE, hpa.late as f64),
+        Row::new(name("late or failed"), late as f64, "requests").beside(RULE, hpa.measures.late as f64),
         Row::new(name("failed"), failed as f64, "requests"),
         Row::new(name("median"), quantile(&mut took, 500), "ms"),
-        Row::new(name("p99"), quantile(&mut took, 990), "ms").beside(RULE, hpa_p99_ms as f64),
-        Row::new(name("replica-seconds"), replica_seconds, "s").beside(RULE, hpa.replica_ms as f64 / 1e3),
+        Row::new(name("p99"), quantile(&mut took, 990), "ms").beside(RULE, hpa.p99_ms),
+        Row::new(name("replica-seconds"), replica_seconds, "s").beside(RULE, hpa.measures.replica_ms as f64 / 1e3),
         Row::new(name("replica-seconds in which a request was served"), busy, "s"),
     ]
 }
@@ -122,11 +132,11 @@ mod tests {
     #[test]
     fn a_light_load_needs_one_replica_until_the_last_response() {
         let hpa = simulate_hpa(&(1..=120).map(Duration::from_secs).collect::<Vec<_>>());
-        assert_eq!((hpa.late, hpa.p99_ms, hpa.replica_ms), (0, Some(Millis(200)), 120_200));
+        assert_eq!((hpa.measures.late, hpa.p99_ms, hpa.measures.replica_ms), (0, 200.0, 120_200));
     }
 
     #[test]
     fn every_request_of_the_whole_trace_is_served() {
-        assert_eq!(simulate_hpa(&arrivals::until(Duration::from_secs(600))).failed, 0);
+        assert_eq!(simulate_hpa(&arrivals::until(Duration::from_secs(600))).measures.failed, 0);
     }
 }
