@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bellows_types::{AppId, ExitStatus, Reason, ReplicaId};
+use bellows_types::{ExitStatus, Reason, ReplicaId};
 
 use super::View;
 use super::explain::Answer;
@@ -183,11 +183,6 @@ impl<'a> View<'a> {
             None => "`bellows job ls` lists all runs".to_owned(),
         };
         Some(Answer::new("What has run, and what is still to run?", answer, facts))
-    }
-
-    /// Returns the app that a run belongs to. Any other app belongs to itself.
-    pub fn owner_of(&self, app: AppId) -> AppId {
-        self.app_status(app).and_then(|status| status.run_of).unwrap_or(app)
     }
 }
 

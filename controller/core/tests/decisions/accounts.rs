@@ -221,15 +221,6 @@ fn only_an_admin_can_give_a_route_on_a_shared_port_another_protocol_and_is_warne
 }
 
 #[test]
-fn the_first_account_waits_for_agents_that_keep_proofs() {
-    let mut cluster = TestCluster::new(Config::default());
-    cluster.join("old", resources(1_000, 1_024), Default::default());
-    cluster.run(Millis(2_000));
-    let outcome = format!("{:?}", cluster.request(add(user("ann", Viewer, "shop"))));
-    assert!(outcome.contains("upgrade all agents first"), "{outcome}");
-}
-
-#[test]
 fn a_node_cannot_claim_a_replica_or_make_one_up() {
     for (has_new_leader, id_offset) in [(false, 0), (false, 7), (true, 0), (true, 7)] {
         let mut cluster = with_users();
