@@ -161,7 +161,7 @@ async fn certificates_of_removed_nodes_are_rejected() {
 #[tokio::test]
 async fn secrets_are_readable_by_their_owner_only() {
     let test = TestController::new().await;
-    for name in ["authority.pem", "credential.json"] {
+    for name in ["member.json", "cluster.key", "credential.json"] {
         let mode = std::fs::metadata(test.state().join(name)).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{name}");
     }

@@ -139,6 +139,7 @@ fn normalized(mut spec: AppSpec) -> AppSpec {
     spec.ports_without_protocol.clear();
     spec.disk_rates.take_if(|rates| *rates == DiskRates::default());
     spec.security.take_if(|security| *security == Confinement::default());
+    spec.hold.take_if(|hold| *hold == bellows_types::app::HoldLimits::default().into());
     for route in &mut spec.routes {
         route.timeouts.take_if(|timeouts| *timeouts == RouteTimeouts::default());
     }

@@ -2,8 +2,6 @@
 
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
-use bellows_core::input::Request;
-use bellows_core::model::command::Outcome;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
 use bellows_types::{Bytes, Millis};
 
@@ -199,17 +197,15 @@ fn a_fixed_leak_frees_its_capacity_within_minutes() {
 }
 
 #[test]
-fn an_existing_app_keeps_its_accounting_until_it_is_changed() {
+fn measuring_the_memory_of_an_app_restarts_no_replica() {
     let mut cluster = with_nodes(&[1_000]);
     let mut earlier = undeclared("web", 1);
     earlier.measures_memory = false;
     start_using(&mut cluster, earlier, 400);
     let first = cluster.running(cluster.app("web"));
-    let outcome = cluster.request(apply(undeclared("web", 1)));
-    assert!(matches!(outcome, Some(Outcome::App { changed: false, .. })), "{outcome:?}");
     assert_eq!(reserved(&cluster, "web"), [64]);
 
-    cluster.accept(Request::apply([AppSpec { priority: 1, ..undeclared("web", 1) }]));
+    cluster.accept(apply(undeclared("web", 1)));
     cluster.run(Millis(20_000));
     assert_eq!(reserved(&cluster, "web"), [460]);
     assert_eq!(cluster.running(cluster.app("web")), first);

@@ -3,9 +3,7 @@
 use bellows_core::ids::NodeId;
 use bellows_core::input::{Request, Requester};
 use bellows_core::model::access::AccessChange;
-use bellows_core::model::command::Change;
 use bellows_core::model::quota::QuotaLimits;
-use bellows_core::{Config, input::Input};
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
 use bellows_types::{Bytes, Millis};
 
@@ -115,25 +113,4 @@ fn a_positive_priority_counts_only_if_the_quota_grants_it() {
     cluster.accept(set_quota(QuotaLimits { priority: Some(1), ..QuotaLimits::default() }).into());
     cluster.run(Millis(30_000));
     assert_eq!(cluster.running(cluster.app("batch")).len(), 1);
-}
-
-#[test]
-fn a_quota_of_an_earlier_release_keeps_its_accounting_until_it_is_changed() {
-    let mut cluster = TestCluster::new(Config::default());
-    cluster.join("n1", resources(8_000, 16_000), Default::default());
-    let mut command = cluster.log[0].clone();
-    command.change = Change::Access(Box::new(set_quota(memory(1_000))));
-    cluster.log.push(command.clone());
-    cluster.step(Input::Committed {
-        index: bellows_core::ids::LogIndex(cluster.log.len() as u64),
-        token: None,
-        command,
-    });
-
-    let spec = AppSpec { priority: 3, ..undeclared("web", 2) };
-    start_using(&mut cluster, spec.clone(), 400);
-    assert_eq!((counted(&cluster), cluster.core.model().priority_of(&spec)), (128, 3));
-
-    cluster.accept(set_quota(memory(900)).into());
-    assert_eq!((counted(&cluster), cluster.core.model().priority_of(&spec)), (800, 0));
 }

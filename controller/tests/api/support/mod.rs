@@ -348,6 +348,7 @@ impl Agent {
             boot: "boot-1".to_owned(),
             capacity: Some(types::Resources { cpu_milli: 8_000, memory_bytes: 8 << 30 }),
             version: "test".to_owned(),
+            feature_level: bellows_types::feature_level::LATEST,
             inventory: replicas.values().cloned().collect(),
             ..Default::default()
         };
@@ -417,7 +418,7 @@ impl Agent {
         loop {
             let message = within_timeout("a message", self.stream.message()).await.expect("no error");
             match message.and_then(|message| message.body) {
-                Some(Body::Acknowledge(_) | Body::Assignments(_) | Body::Entrances(_)) => {}
+                Some(Body::Acknowledge(_) | Body::Assignments(_) | Body::Entrances(_) | Body::TenantLimits(_)) => {}
                 other => return other,
             }
         }

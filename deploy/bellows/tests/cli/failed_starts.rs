@@ -456,12 +456,12 @@ fn a_damaged_certificate_authority() {
     let home = tempfile::tempdir().expect("a temporary folder");
     let state = home.path().join("state");
     controller(&state, &[]).expect("it starts").stop();
-    let authority = state.join("authority.pem");
+    let authority = state.join("member.json");
     let kept = fs::read(&authority).expect("it is there");
     fs::write(&authority, &kept[..kept.len() / 2]).expect("a file of ours");
     let before = content(&state);
     let error = failed(controller(&state, &[]));
-    check(&error, 1, &["authority.pem", "backup"]);
+    check(&error, 1, &["member.json", "backup"]);
     assert_eq!(content(&state).len(), before.len());
     fs::write(&authority, kept).expect("a file of ours");
     controller(&state, &[]).expect("it starts after the repair").stop();

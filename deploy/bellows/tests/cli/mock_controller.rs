@@ -5,12 +5,15 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
+use bellows_client::handshake;
 use bellows_proto::operator::operator_server::{Operator, OperatorServer};
 use bellows_proto::operator::*;
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_stream::{Stream, StreamExt};
+use tonic::body::Body;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -77,10 +80,13 @@ impl MockController {
 
 async fn serve(listener: std::net::TcpListener, service: MockService, trust: Arc<TestAuthority>) {
     let listener = tokio::net::TcpListener::from_std(listener).expect("a non-blocking socket");
+    let others = axum::Router::new()
+        .route(handshake::PATH, axum::routing::post(async |headers: http::HeaderMap| handshake::answer(&headers)))
+        .fallback(async || Status::permission_denied("tested with a real controller").into_http::<Body>());
     let server = Server::builder()
         .tls_config(trust.server_tls())
         .expect("sound certificates")
-        .add_service(OperatorServer::new(service));
+        .add_routes(Routes::from(others).add_service(OperatorServer::new(service)));
     server.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("the mock serves until the test ends");
 }
 
@@ -405,6 +411,10 @@ impl Operator for MockService {
         Ok(Response::new(ApplyAppsResponse { apps: apps.collect(), pruned: Vec::new() }))
     }
 
+    async fn list_pools(&self, _: Request<ListPoolsRequest>) -> RpcResult<ListPoolsResponse> {
+        Ok(Response::new(ListPoolsResponse::default()))
+    }
+
     not_mocked! {
         pull_image(PullImageRequest) -> Self::PullImageStream;
         inspect_image(InspectImageRequest) -> InspectImageResponse;
@@ -438,7 +448,6 @@ impl Operator for MockService {
         list_orphans(ListOrphansRequest) -> ListOrphansResponse;
         adopt_orphan(OrphanRequest) -> OrphanResolved;
         remove_orphan(OrphanRequest) -> OrphanResolved;
-        list_pools(ListPoolsRequest) -> ListPoolsResponse;
         resume_pools(ResumePoolsRequest) -> ListPoolsResponse;
         start_run(StartRunRequest) -> Run;
         list_runs(ListRunsRequest) -> ListRunsResponse;

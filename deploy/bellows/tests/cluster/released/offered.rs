@@ -53,7 +53,8 @@ fn offers(path: &str, rest: &str) -> Vec<String> {
 pub fn commands_and_flags_are_still_there(release: Release) {
     let mut released = commands(&release.text("offered/cli.fish.zst"));
     // Completions offer no hidden alias, and the manual showed none of these.
-    released.retain(|offer| !offer.contains("member list") && !offer.contains("leave-service-cgroup"));
+    let hidden = ["member list", "member help list", "leave-service-cgroup"];
+    released.retain(|offer| !hidden.iter().any(|name| offer.contains(name)));
     assert!(released.len() >= 550 && released.contains("image load --name VALUE"), "{released:#?}");
     assert_all_there(&released, &commands(&output_of(&["completions", "fish"])));
 }

@@ -100,6 +100,8 @@ impl UpgradedCluster {
         let create = words("api-token create ci --role deployer --tenant default --as-credential");
         let pipeline = admin.new_account(&create, &folder.join("ci.json"));
         admin.json(&words("cordon node-3"));
+        // Only an admin can add a route without a host.
+        admin.apply(APP, &[]);
         self.apply_files(&pipeline);
         assert_eq!(shell(admin, "store", "echo -n saved >/data/row"), "");
         served(self.parts.ingresses[0]);
@@ -184,6 +186,7 @@ impl UpgradedCluster {
         for name in ["web", "store", "late", "shop-worker", "shop-api"] {
             self.parts.cli.json(&["rm", name, "--wait"]);
         }
+        drop(self.joined);
         self.parts.end();
     }
 }

@@ -33,7 +33,9 @@ pub fn json_fields_metrics_and_routes_are_still_there(release: Release) {
         let state = response(dashboard, "GET", "/live").find(|line| line.starts_with("data: {"));
         serde_json::from_str(state.expect("the stream has a state").trim_start_matches("data: ")).expect("it is JSON")
     });
-    let released = api_items(&release.text("offered/http/openapi.json.zst"));
+    let mut released = api_items(&release.text("offered/http/openapi.json.zst"));
+    // The changelog names this one.
+    released.retain(|item| !item.contains(" AppFileConcurrency properties target"));
     let today = api_items(&http::body(dashboard, "/api/v1/openapi.json"));
     assert_eq!(Vec::from_iter(released.difference(&today)), Vec::<&String>::new());
     cluster.end();

@@ -79,6 +79,7 @@ fn a_rolling_start_beside_old_servers_is_refused_before_anything_is_written() {
     until_logged(&parts.agents[0], THE_WAY);
     parts.agents[0].replace(Path::new(BELLOWS));
     parts.until_ready(1);
+    drop(joined);
     parts.end();
 }
 
