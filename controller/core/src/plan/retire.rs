@@ -183,7 +183,8 @@ fn advance(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut Optio
     let idle = matches!(replica.observed.activity, Activity::Idle { .. });
     let deadline = workers::deadline(&ctx.view(), replica, retirement);
     let app = replica.app;
-    if deadline > retirement.deadline && ctx.now >= retirement.deadline {
+    let is_stopped_outright = retirement.stage == RetirementStage::Stopping && !retirement.after_job;
+    if deadline > retirement.deadline && ctx.now >= retirement.deadline && !is_stopped_outright {
         // One timer at a time, although the deadline moves with each report.
         ctx.state.change(slot, |replica| {
             if let Some(retirement) = &mut replica.retirement {
