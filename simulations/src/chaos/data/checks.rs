@@ -145,6 +145,11 @@ impl Simulation {
         let Some((view, spec)) = self.controllers[leader].core.view().cluster().zip(self.specs.get(&digest)) else {
             return;
         };
+        // An agent that knows a later leader refuses the order.
+        let target = self.servers.iter().find(|server| server.node == Some(node));
+        if target.and_then(|server| server.agent.as_ref()).is_some_and(|agent| agent.fence() > view.state.fence) {
+            return;
+        }
         let is_excluded = |server: &ServerIndex| {
             self.reached_server(&view, *server)
                 .is_some_and(|other| other != node || spec.template.main.mounts.has_one_writer())
