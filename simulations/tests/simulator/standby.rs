@@ -34,7 +34,7 @@ fn with_requests() {
 
 #[test]
 fn on_nodes_that_are_short_of_memory() {
-    for seed in [42, 43, 133] {
+    for seed in [17, 107, 135] {
         let report = run(SimulatedWorkload::Traffic, seed..seed + 1, InjectedBug::None);
         assert!(report.holds() && report.counts.contains_key("wakes that waited for slow stops"), "{report}");
     }
