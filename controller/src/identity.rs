@@ -10,7 +10,7 @@ use bellows_types::Timestamp;
 use rcgen::KeyPair;
 use serde::{Deserialize, Serialize};
 
-use crate::auth::Authority;
+use crate::auth::{Authority, AuthorityError};
 use crate::cluster_key::ClusterKey;
 use crate::error::{StartError, not_writable};
 use crate::migrate;
@@ -59,9 +59,9 @@ impl MemberIdentity {
                 let founder = Self { dir: dir.to_owned(), id: FOUNDER, group: 0, key, cluster_key, authority };
                 return founder.save().map(|()| founder);
             }
-            read => read
-                .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
-                .map_err(|source| StartError::Unreadable { path: path.clone(), source })?,
+            Err(source) => return Err(StartError::Unreadable { path, source }),
+            Ok(bytes) => serde_json::from_slice(&bytes)
+                .map_err(|error| AuthorityError::Damaged { path: path.clone(), source: error.into() })?,
         };
         let sealed = SealedSecret(hex::decode(sealed_authority).unwrap_or_default());
         let pem = cluster_key.unseal(AUTHORITY_PURPOSE, &sealed);
