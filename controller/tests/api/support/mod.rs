@@ -418,7 +418,13 @@ impl Agent {
         loop {
             let message = within_timeout("a message", self.stream.message()).await.expect("no error");
             match message.and_then(|message| message.body) {
-                Some(Body::Acknowledge(_) | Body::Assignments(_) | Body::Entrances(_) | Body::TenantLimits(_)) => {}
+                Some(
+                    Body::Acknowledge(_)
+                    | Body::Assignments(_)
+                    | Body::Entrances(_)
+                    | Body::TenantLimits(_)
+                    | Body::Notice(_),
+                ) => {}
                 other => return other,
             }
         }

@@ -193,9 +193,6 @@ impl Operator for MockService {
     async fn r#await(&self, request: Request<AwaitRequest>) -> RpcResult<Self::AwaitStream> {
         let request = request.into_inner();
         self.record("Await", &request)?;
-        if request.generation == 9 {
-            return Err(Status::not_found("gone"));
-        }
         let reason = Some(crate::commands::reason("no_room", "no node has 250m of CPU left"));
         let started = AwaitProgress { wanted: 5, ready: 1, surplus: 0, settled: false, reason };
         let settled = AwaitProgress { ready: 5, settled: true, reason: None, ..started.clone() };
