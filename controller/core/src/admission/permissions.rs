@@ -51,6 +51,8 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
     };
     let model = view.model;
     let owner = |key| AccessTarget::tenant_or_cluster(model.split_owner(key).0);
+    let check_replica =
+        |action, id| view.state.replicas.get(id).map_or(Ok(()), |one| account.check(action, view.target_of(one.app)));
     match request {
         Request::Apply { apps, prune_except, .. } => {
             apps.iter().try_for_each(|app| account.check(Apply, App(&app.spec.tenant, &app.spec.name)))?;
@@ -61,9 +63,7 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
         Request::Revise { tenant, name, .. } | Request::Promote { tenant, name, .. } => {
             account.check(Apply, App(tenant, name))
         }
-        Request::RestartReplica { id } => {
-            view.state.replicas.get(*id).map_or(Ok(()), |replica| account.check(Apply, view.target_of(replica.app)))
-        }
+        Request::RestartReplica { id } => check_replica(Apply, *id),
         Request::Scale { tenant, name, .. } | Request::SetStopped { tenant, name, .. } => {
             account.check(Scale, App(tenant, name))
         }
@@ -72,9 +72,7 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
         Request::Remove { tenant, name, .. } => account.check(Delete, App(tenant, name)),
         Request::StartRun(run) => check_run(account, run),
         Request::StopRun { tenant, id, .. } => account.check(Run, target_of_run(view, tenant, *id)),
-        Request::KillReplica { id } => {
-            view.state.replicas.get(*id).map_or(Ok(()), |replica| account.check(Delete, view.target_of(replica.app)))
-        }
+        Request::KillReplica { id } => check_replica(Delete, *id),
         // `apply` pulls the images of its apps.
         Request::RegisterImage { name, source, .. }
             if !source.is_empty()

@@ -175,27 +175,15 @@ pub(super) fn spec() -> impl Strategy<Value = Box<AppSpec>> {
     let cpu = (of(any::<u32>()), (of(any::<u64>()), of(any::<u64>())));
     let sizes = (resources(), cpu, any::<u32>(), any::<u64>(), any::<u64>(), disk_rates());
     let rules = (scale(), vec(port(), 0..3), vec(constraint(), 0..3), of(spread()), of(any::<u32>()));
-    let times = (
-        any::<u64>(),
-        any::<u64>(),
-        (of(any::<u64>()), of(any::<u64>())),
-        on_disconnect(),
-        traffic(),
-        (security(), container()),
-    );
-    (names, sizes, rules, times, health(), super::runs::spec_fields()).prop_map(
-        |(names, sizes, rules, times, health, rest)| {
+    let times = (any::<u64>(), any::<u64>(), of(any::<u64>()), of(any::<u64>()));
+    let parts = (on_disconnect(), traffic(), security(), container(), health());
+    (names, sizes, rules, times, parts, super::runs::spec_fields()).prop_map(
+        |(names, sizes, rules, times, parts, rest)| {
             let (name, tenant, image, image_digest, command, args, env) = names;
             let (resources, (cpu_weight, (cpu_limit, memory_limit)), processes, scratch, log, disk_rates) = sizes;
             let (scale, ports, constraints, spread, max_per_node) = rules;
-            let (
-                stop_grace,
-                drain_deadline,
-                (min_ready, rollback_after),
-                on_disconnect,
-                traffic,
-                (security, container),
-            ) = times;
+            let (stop_grace, drain_deadline, min_ready, rollback_after) = times;
+            let (on_disconnect, traffic, security, container, health) = parts;
             Box::new(
                 AppSpec {
                     name,
