@@ -145,11 +145,6 @@ impl Simulation {
         let Some((view, spec)) = self.controllers[leader].core.view().cluster().zip(self.specs.get(&digest)) else {
             return;
         };
-        // An agent that knows a later leader refuses the order.
-        let target = self.servers.iter().find(|server| server.node == Some(node));
-        if target.and_then(|server| server.agent.as_ref()).is_some_and(|agent| agent.fence() > view.state.fence) {
-            return;
-        }
         let is_excluded = |server: &ServerIndex| {
             self.reached_server(&view, *server)
                 .is_some_and(|other| other != node || spec.template.main.mounts.has_one_writer())
@@ -157,10 +152,15 @@ impl Simulation {
         let other = (0..self.servers.len()).filter(is_excluded).find_map(|server| {
             volume_keys(spec).find_map(|key| Some((self.mounting(server, &key).next()?, key.clone())))
         });
+        // An agent that knows a later leader refuses the order. That leader may have restored the volume since.
+        let target = self.servers.iter().find(|server| server.node == Some(node));
+        let is_refused =
+            target.and_then(|one| one.agent.as_ref()).is_some_and(|agent| agent.fence() > view.state.fence);
         let newer = volume_keys(spec).find_map(|key| Some((self.node_with_newer_data(&view, &key)?, key)));
         self.invariants.require(other.is_none(), 24, || format!("a replica is started on {node} beside {other:?}"));
-        self.invariants
-            .require(newer.is_none(), 25, || format!("a replica is started on {node}, but {newer:?} is newer"));
+        self.invariants.require(is_refused || newer.is_none(), 25, || {
+            format!("a replica is started on {node}, but {newer:?} is newer")
+        });
     }
 
     /// Also finds nodes that the leader does not reach. Of a server that has joined since the restore, it knows only what it was told.
