@@ -1,6 +1,7 @@
 //! The gate of an upgrade: decides when the cluster leaves the previous release's feature level.
 //!
-//! Until then, the log must have nothing that the previous release cannot read. A request with such data is refused here.
+//! Until then, the log must have nothing that the previous release cannot read. The refusal of a request with such data
+//! belongs here.
 
 use super::AdmittedAction;
 use crate::context::ClusterView;
