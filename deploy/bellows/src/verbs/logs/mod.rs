@@ -124,20 +124,17 @@ impl LogsArgs {
         self.since.map_or(0, |since| output::now_unix_ms().saturating_sub(since))
     }
 
-    /// Returns whether the replicas' own files cannot answer.
+    /// Returns whether the replicas' own files cannot answer, or would lack the lines of other replicas.
     fn needs_app_log(&self) -> bool {
-        self.all || self.grep.is_some() || !self.replica.is_empty() || self.access || self.timestamps
-    }
-
-    fn prefers_app_log(&self) -> bool {
         let names_replica = self.subjects.iter().any(|subject| subject.parse::<ReplicaId>().is_ok());
-        (self.follow || self.since.is_some()) && !self.previous && !names_replica
+        let spans_replicas = (self.follow || self.since.is_some()) && !self.previous && !names_replica;
+        spans_replicas || self.all || self.grep.is_some() || !self.replica.is_empty() || self.access || self.timestamps
     }
 }
 
 pub async fn run(arguments: LogsArgs, globals: &Globals) -> Result<(), Failure> {
     let mut connection = Connection::open(globals)?;
-    if arguments.needs_app_log() || arguments.prefers_app_log() {
+    if arguments.needs_app_log() {
         let logs = apps::open_logs(&mut connection, &arguments, globals).await?;
         return apps::print_logs(logs, &arguments).await;
     }
