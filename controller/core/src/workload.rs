@@ -7,7 +7,7 @@ use crate::input::{AgentIdentity, AgentReport, Input, Lifecycle, NodeFacts, Node
 use crate::model::command::{Change, Command};
 use crate::state::replica::ReplicaSlot;
 use crate::step::Core;
-use bellows_types::app::{AppSpec, DisconnectPolicy, ReplicaLimits, Scale, Spread, WhenFull};
+use bellows_types::app::{AppSpec, ReplicaLimits, Scale, Spread, WhenFull};
 use bellows_types::time::Timestamp;
 use bellows_types::units::{Bytes, CpuMilli, Millis, Resources};
 
@@ -167,20 +167,13 @@ impl Workload {
         }
         .with_image("bench:1")
         .with_resources(Resources { cpu: CpuMilli(100), memory: Bytes(64 << 20) })
-        .with_ports(Vec::new())
         .with_template(|template| {
-            template.main.image_digest = String::new();
-            template.main.image_manifests = Default::default();
-            template.main.command = Vec::new();
-            template.main.args = Vec::new();
-            template.main.env = BTreeMap::new();
             template.main.limits = ReplicaLimits {
                 processes: 100,
                 scratch: Bytes(1 << 20),
                 log: Bytes(1 << 20),
                 ..ReplicaLimits::default()
             };
-            template.on_disconnect = DisconnectPolicy::KeepRunning;
         })
     }
 }

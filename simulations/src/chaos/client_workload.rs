@@ -155,9 +155,6 @@ pub(crate) fn spec_of(slot: usize, revision: u32, replicas: u32) -> AppSpec {
     })
     .with_template(|template| {
         template.main.image_digest = format!("sha256:{:064x}", slot as u64 * 1_000 + u64::from(revision));
-        template.main.command = Vec::new();
-        template.main.args = Vec::new();
-        template.main.env = BTreeMap::new();
         template.main.limits = ReplicaLimits {
             processes: 100,
             scratch: Bytes(64 << 20),

@@ -45,7 +45,7 @@ pub fn predecessor(view: &ClusterView<'_>, new: &Replica) -> Option<Box<DockerSt
     let old = oldest.filter(|one| serves(one)).find(|one| one.id != new.id)?;
     old.observed.docker.clone().or_else(|| {
         // Without `like_docker`, it is ready by its check or by its first port.
-        let first = view.spec_of(&old.origin())?.template.network.ports.first();
+        let first = view.spec_of(&old.origin())?.ports().first();
         Some(Box::new(DockerState { ports: first.map(|port| port.port).into_iter().collect(), health: None }))
     })
 }
