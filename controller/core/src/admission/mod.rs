@@ -20,7 +20,7 @@ mod secrets;
 mod signals;
 mod stranded_volumes;
 pub mod transfers;
-mod upgrade;
+pub mod upgrade;
 mod volume_groups;
 
 use bellows_types::volume::{VolumeFileState, VolumeLabel};

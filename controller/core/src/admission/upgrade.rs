@@ -1,12 +1,11 @@
 //! The gate of an upgrade: decides when the cluster leaves the previous release's feature level.
 //!
-//! Until then, the log must have nothing that the previous release cannot read. The refusal of a request with such data
-//! belongs here.
+//! Until then, the log must have nothing that the previous release cannot read.
 
 use super::AdmittedAction;
 use crate::context::ClusterView;
-use crate::model::command::{Change, Outcome};
-use crate::model::migrate;
+use crate::model::command::{Change, Outcome, Refusal};
+use crate::model::{Model, migrate};
 
 /// Raises the level to `offered`, the lowest one of the controllers, if all connected agents offer it too.
 ///
@@ -19,4 +18,14 @@ pub(super) fn raise_level(view: &ClusterView<'_>, offered: u32) -> AdmittedActio
     let mut changes = migrate::explicit_quotas(view.model);
     changes.extend(rises.then_some(Change::RaiseFeatureLevel(level)));
     if changes.is_empty() { AdmittedAction::Answer(Outcome::Done) } else { AdmittedAction::Propose(changes) }
+}
+
+/// Refuses a request that would store `what`, which the previous release cannot read, until the cluster has left it.
+pub fn require_latest(model: &Model, what: &str) -> Result<(), Refusal> {
+    if model.group.stores_new_data() {
+        return Ok(());
+    }
+    Err(Refusal::Conflict(format!(
+        "{what} needs version 0.5 on all servers; finish the upgrade, and remove `--feature-level` from the controllers"
+    )))
 }

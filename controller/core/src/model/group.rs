@@ -112,6 +112,11 @@ impl GroupState {
         self.feature_level.max(feature_level::PREVIOUS)
     }
 
+    /// Returns whether the log may have what the previous release cannot read.
+    pub fn stores_new_data(&self) -> bool {
+        self.feature_level > feature_level::PREVIOUS
+    }
+
     pub fn check_feature_level(&self, offered: u32) -> Result<(), GroupError> {
         if offered < self.feature_level {
             Err(GroupError::FeatureLevel { used: self.feature_level, offered })
