@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_agent_core::input::{ReplicaSample, StartHeadroom};
-use bellows_agent_core::{Input, Leadership, Lifecycle, ReplicaId, SessionId};
+use bellows_agent_core::{AppId, Input, Leadership, Lifecycle, ReplicaId, SessionId};
 use bellows_proto::node::FromAgent;
 use bellows_proto::types::AppSpec;
 use bellows_runtime::handle::MachineUsage;
@@ -32,6 +32,11 @@ pub(crate) enum DriverEvent {
     FindReplica {
         replica: ReplicaId,
         reply: oneshot::Sender<Option<ReplicaStatus>>,
+    },
+    /// A call asks for the ended replica that has an app's files, and for its spec.
+    FindFiles {
+        app: AppId,
+        reply: oneshot::Sender<Option<(ReplicaId, Arc<AppSpec>)>>,
     },
     /// A call is about to run a command in an attempt. The answer comes when it may begin.
     BeginCommand {

@@ -117,6 +117,7 @@ impl Controller {
         controller.spawn(services.history.clone().save_regularly());
         controller.spawn(api::spread_audit_records(services.clone()));
         controller.spawn(services.images.clone().maintain());
+        controller.spawn(crate::migrate::complete_stored_apps(services.clone()));
         controller.spawn(crate::telemetry::sampling::record_samples(services.clone()));
         if joined {
             controller.wait_for_promotion(&config).await?;

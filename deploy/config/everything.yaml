@@ -144,6 +144,7 @@ secrets:
   - {name: tls-key, file: tls.key, signal: HUP}
   - {name: db-password, env: DB_PASSWORD}
   - {name: db-password, env: DB_URL, template: "postgres://web:{secret:url}@db/web"}
-volumes: [{name: cache, path: /var/cache/web, size: 1Gi, shared: true, read_only: true, copy: false}]
+volumes: [{name: cache, path: /var/cache/web, size: 1Gi, shared: true, read_only: true, copy: false, on_new_image: update}]
 host_folders: [{source: /srv/media, path: /media, writable: false}]
 tmpfs: [{path: /tmp, size: 16Mi}]
+disposable: [/var/cache/pages]

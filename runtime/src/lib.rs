@@ -10,6 +10,7 @@ mod heap;
 mod kernel;
 pub mod launch;
 pub mod mount_spec;
+mod mounted_folder;
 pub mod names;
 mod net;
 pub mod oci;

@@ -249,6 +249,10 @@ pub struct ContainerSpec {
     /// requirements of volumes.
     #[serde(default)]
     pub scratch_on_disk: bool,
+    /// With `scratch_on_disk`, a file from [`crate::volume::format_layer`] that keeps the writable layer beyond the
+    /// container. One container uses it at a time, always with the same image.
+    #[serde(default)]
+    pub stored_layer: Option<PathBuf>,
     /// Runs only the init, for programs that [`crate::Runtime::execute`] starts. It exits with 0 on the stop signal and ignores other signals.
     /// The launch ignores `args` and `init`.
     #[serde(default)]
@@ -289,6 +293,7 @@ impl ContainerSpec {
             init: true,
             stop_signal: 15,
             scratch_on_disk: false,
+            stored_layer: None,
             idle: false,
             oom_score: crate::kernel::process::CONTAINER_OOM_SCORE,
         }

@@ -1,4 +1,4 @@
-//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [scaling|data|traffic|capacity|jobs] [standby] [log]` runs the seeds FIRST..END, optionally
+//! `cargo run --release -p bellows-sim --example chaos -- FIRST END [BUG] [scaling|data|files|traffic|capacity|jobs] [standby] [log]` runs the seeds FIRST..END, optionally
 //! with an injected bug or a single workload, and prints the event log of each seed on request.
 //! Without arguments it runs ten seeds of all workloads, as `cargo test-core` does.
 
@@ -14,10 +14,11 @@ fn main() {
     let workload = match words
         .iter()
         .map(String::as_str)
-        .find(|word| matches!(*word, "scaling" | "data" | "traffic" | "capacity" | "jobs"))
+        .find(|word| matches!(*word, "scaling" | "data" | "files" | "traffic" | "capacity" | "jobs"))
     {
         Some("jobs") => SimulatedWorkload::Jobs,
         Some("data") => SimulatedWorkload::Data,
+        Some("files") => SimulatedWorkload::Files,
         Some("traffic") => SimulatedWorkload::Traffic,
         Some("capacity") => SimulatedWorkload::Capacity,
         Some(_) => SimulatedWorkload::Scaling,

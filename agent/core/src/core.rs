@@ -154,6 +154,12 @@ impl AgentCore {
         self.replicas.get(&replica).map(|replica| replica.app)
     }
 
+    /// Returns the ended replica that has the latest data of its app. One that has never served has none.
+    pub fn holder_of_files(&self, app: crate::ids::AppId) -> Option<ReplicaId> {
+        let kept = self.replicas.iter().filter(|(_, replica)| replica.app == app && replica.observed.keeps_files);
+        kept.max_by_key(|(id, replica)| (replica.observed.has_served, **id)).map(|(id, _)| *id)
+    }
+
     /// Returns whether a request would disturb the replica, because it is frozen or its memory is in swap.
     pub fn is_suspended(&self, replica: ReplicaId) -> bool {
         self.replicas.get(&replica).is_some_and(|replica| replica.is_asleep() || replica.observed.frozen)

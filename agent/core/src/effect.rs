@@ -127,7 +127,8 @@ pub enum Effect {
     },
     /// Kill every process of the attempt.
     Kill { replica: ReplicaId, attempt: u32 },
-    /// No attempt follows: delete the writable layer, which each attempt leaves to the next one.
+    /// No attempt follows: delete the writable layer, which each attempt leaves to the next one. A stored layer stays.
+    /// For a service's last replica on the node, this comes only when a leader has acknowledged the end.
     DeleteFiles { replica: ReplicaId },
     /// Delete the attempt's log and record. The runtime may not know the attempt any more.
     Forget { replica: ReplicaId, attempt: u32 },

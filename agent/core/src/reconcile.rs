@@ -43,6 +43,7 @@ impl AgentCore {
         self.update_docker_readiness(now, id);
         if let Some(replica) = self.replicas.get_mut(&id) {
             replica.observed.was_ready |= replica.is_ready();
+            replica.observed.has_served |= replica.observed.was_ready;
         }
         let Some(replica) = self.replicas.get(&id) else { return };
         match self.next_action(now, replica) {
@@ -190,9 +191,14 @@ impl AgentCore {
         let ended = Termination { exit, reason, requested, at: now };
         replica.observed.phase = Phase::Ended(ended.clone());
         replica.desired.stop_if_idle = None;
-        let attempt = replica.observed.attempt;
+        let (app, attempt, is_service) = (replica.app, replica.observed.attempt, replica.spec.once.is_none());
+        // The leader may be about to ask for a volume with the files of a service's only replica.
+        let has_successor =
+            self.replicas.values().any(|other| other.app == app && other.is_live() && other.observed.has_served);
+        let keeps_files = is_service && !has_successor;
+        self.replicas.entry(id).and_modify(|replica| replica.observed.keeps_files = keeps_files);
         self.persist(Record::Ended { replica: id, attempt, ended });
-        self.effects.push(Effect::DeleteFiles { replica: id });
+        self.effects.extend((!keeps_files).then_some(Effect::DeleteFiles { replica: id }));
         self.unreported.insert(id);
     }
 }

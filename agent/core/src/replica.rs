@@ -107,6 +107,8 @@ pub(crate) struct ObservedState {
     pub(crate) unanswered: bool,
     /// The current attempt has been ready.
     pub(crate) was_ready: bool,
+    /// Any attempt has been ready, so its files may have the data of users.
+    pub(crate) has_served: bool,
     /// Also while the freeze is under way.
     pub(crate) frozen: bool,
     /// Commands of users that run in the current attempt. They end with the agent, so they are not stored.
@@ -115,6 +117,8 @@ pub(crate) struct ObservedState {
     pub(crate) command_ended_at: Timestamp,
     /// The last attempt that has failed with a full writable layer.
     pub(crate) filled_scratch_in: Option<u32>,
+    /// It has ended, and its files stay until a leader acknowledges that.
+    pub(crate) keeps_files: bool,
     /// Why a check has passed without reaching the page that should decide, or has not passed yet.
     pub(crate) check_warning: Option<(Probe, Reason)>,
     /// The message of the check that fails now, or that ended the attempt before.
@@ -201,11 +205,13 @@ impl ManagedReplica {
             borrows_cpu: reason.borrows_cpu(),
             unanswered: false,
             was_ready: false,
+            has_served: false,
             frozen: false,
             commands: 0,
             command_ended_at: Timestamp(0),
             check_warning: None,
             filled_scratch_in: None,
+            keeps_files: false,
             failing_check: None,
             closed_port: None,
             started_at: now,

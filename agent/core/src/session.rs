@@ -103,6 +103,7 @@ impl AgentCore {
         self.unreported.remove(&id);
         self.remember(replica.report(now));
         self.persist(Record::Forgotten { replica: id });
+        self.effects.extend(replica.observed.keeps_files.then_some(Effect::DeleteFiles { replica: id }));
         let last = replica.observed.attempt;
         for attempt in last.saturating_sub(1).max(1)..=last {
             self.effects.push(Effect::Forget { replica: id, attempt });

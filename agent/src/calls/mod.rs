@@ -189,6 +189,7 @@ impl CallServer {
             Some(Body::Freeze(call)) => self.freeze(call, caller.split().0).await.map_err(CallError::from),
             Some(Body::Stats(call)) => self.stats(call, caller.split().0).await.map_err(CallError::from),
             Some(Body::Volume(call)) => self.volume(call, caller).await,
+            Some(Body::DeleteLayer(layer)) => self.delete_layer(layer).await,
             Some(Body::Prune(_)) => send_report(self.images.collect(Duration::ZERO).await, caller).await,
             Some(Body::Verify(_)) => send_report(self.images.verify().await, caller).await,
             _ => Err(CallError::Unknown),

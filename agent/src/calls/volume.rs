@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use bellows_agent_core::Bytes;
 use bellows_proto::node::call_reply::Body;
-use bellows_proto::node::{VolumeCall, VolumeOperation, VolumeSize};
+use bellows_proto::node::{StoredLayer, VolumeCall, VolumeOperation, VolumeSize};
 use bellows_proto::types::{Input, input::Part};
 use bellows_registry::blocking;
-use bellows_types::volume::{HeldVolume, VolumeAction, VolumeLabel};
+use bellows_types::volume::{HeldVolume, StoppedFolder, VolumeAction, VolumeLabel};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
 
 use super::{CallError, CallServer, Caller, CallerDisconnected, ReplySender};
 use crate::event::DriverEvent;
-use crate::volumes::{BackupOutput, CallCancellation, StreamFormat, VolumeError, VolumeStore};
+use crate::volumes::{BackupOutput, CallCancellation, FirstFiles, StreamFormat, VolumeError, VolumeStore};
+use crate::wire::convert::own_manifest;
 
 const CHUNK_BYTES: usize = 256 << 10;
 /// An app's writes do not wait longer for a reader that takes nothing.
@@ -24,6 +25,10 @@ const FROZEN_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 impl CallServer {
     pub(super) async fn volume(&self, call: VolumeCall, caller: Caller) -> Result<(), CallError> {
         let label = VolumeLabel::of_call(&call).map_err(VolumeError::from)?;
+        let first_files = match call.files_of.clone() {
+            Some(folder) => self.first_files(folder.into()).await?,
+            None => None,
+        };
         let (replies, inputs) = caller.split();
         let (chunks, mut outgoing) = mpsc::channel(1);
         let guard = CancelOnDrop(CallCancellation::default());
@@ -32,6 +37,7 @@ impl CallServer {
             input: CallReader { inputs, replies: replies.clone(), runtime: runtime.clone(), rest: Cursor::default() },
             output: CallWriter { chunks, runtime, events, key: label.key.clone(), is_frozen: Cell::new(false) },
             cancellation: guard.0.clone(),
+            first_files,
             label,
             call,
         };
@@ -49,6 +55,27 @@ impl CallServer {
         let size = VolumeSize { size_bytes: file.size.0, used_bytes: file.usage.unwrap_or_default().used.0 };
         Ok(replies.send(Body::Volume(size)).await?)
     }
+
+    /// Returns `None` if the replica has no files there, or if they were lost with an earlier agent.
+    async fn first_files(&self, StoppedFolder { app, path }: StoppedFolder) -> Result<Option<FirstFiles>, CallError> {
+        let (reply, found) = tokio::sync::oneshot::channel();
+        // Both fail only while the agent shuts down.
+        self.events.send(DriverEvent::FindFiles { app, reply }).await.map_err(|_| CallerDisconnected)?;
+        let Some((replica, spec)) = found.await.map_err(|_| CallerDisconnected)? else { return Ok(None) };
+        let mounts = self.mounts.clone();
+        blocking(move || {
+            let root = mounts.containers.stopped_root(replica).map_err(io::Error::other);
+            let folder = root.and_then(|root| root.map_or(Ok(None), |root| root.folder(path.as_ref())));
+            let Some(folder) = folder.map_err(VolumeError::NotSaved)? else { return Ok(None) };
+            Ok(Some(FirstFiles { folder, path, image: mounts.images.ready(own_manifest(&spec))? }))
+        })
+        .await
+    }
+
+    pub(super) async fn delete_layer(&self, layer: StoredLayer) -> Result<(), CallError> {
+        let store = self.mounts.volumes.clone();
+        Ok(blocking(move || store.delete_layer(layer.try_into()?)).await?)
+    }
 }
 
 /// An aborted task drops this, while its blocking thread runs on.
@@ -63,6 +90,7 @@ impl Drop for CancelOnDrop {
 struct VolumeWork {
     call: VolumeCall,
     label: VolumeLabel,
+    first_files: Option<FirstFiles>,
     input: CallReader,
     output: CallWriter,
     cancellation: CallCancellation,
@@ -80,7 +108,12 @@ impl VolumeWork {
             VolumeOperation::Send => return store.send(label, self.output.writer(), cancellation).map(|()| None),
             VolumeOperation::Receive => store.stage(label, size, (StreamFormat::Move, self.input), cancellation)?,
             VolumeOperation::Stage => store.stage(label, size, (StreamFormat::Backup, self.input), cancellation)?,
-            _ => store.apply(label, VolumeAction::of_call(&self.call)?.ok_or(unknown)?, cancellation)?,
+            _ => store.apply(
+                label,
+                VolumeAction::of_call(&self.call)?.ok_or(unknown)?,
+                self.first_files.as_ref(),
+                cancellation,
+            )?,
         }
         if operation == VolumeOperation::Delete {
             return Ok(None);

@@ -118,8 +118,8 @@ impl Driver {
     }
 
     fn launch(&self, replica: ReplicaId, attempt: u32, oom_score: i16) {
-        if let Some(spec) = self.spec_of(replica) {
-            return self.queue.push(Job::Launch { replica, attempt, spec, oom_score });
+        if let Some((app, spec)) = self.core.app_of(replica).zip(self.spec_of(replica)) {
+            return self.queue.push(Job::Launch { replica, app, attempt, spec, oom_score });
         }
         let failure = LaunchFailure::Permanent(NO_SPEC.to_owned());
         self.send_event_later(async move { Input::LaunchFailed { replica, attempt, failure } });

@@ -184,6 +184,9 @@ impl Driver {
                 }
                 // The caller may have disconnected.
                 DriverEvent::FindReplica { replica, reply } => drop(reply.send(self.find_replica(replica))),
+                DriverEvent::FindFiles { app, reply } => {
+                    drop(reply.send(self.core.holder_of_files(app).and_then(|id| Some((id, self.spec_of(id)?)))));
+                }
                 DriverEvent::BeginCommand { replica, attempt, reply } => {
                     inputs.push(Input::CommandStarted { replica, attempt });
                     commands.push((reply, self.command_guard(replica, attempt)));

@@ -58,6 +58,7 @@ impl StoredState {
             Self { journal, specs, records, adopted, logged: Vec::new(), image_store, volumes, capacity, boot };
         stored.logged = stored.logged_attempts(containers);
         stored.claim_volumes();
+        stored.claim_layers();
         Ok(stored)
     }
 
@@ -92,6 +93,21 @@ impl StoredState {
             let Some(spec) = live.get(&replica).and_then(|digest| self.specs.find(digest)) else { continue };
             for volume in spec.mounts.iter().flat_map(|mounts| &mounts.volumes) {
                 self.volumes.adopt_claim(replica, &spec.tenant, volume);
+            }
+        }
+    }
+
+    /// Keeps new replicas from taking the layers of those that have been launched.
+    fn claim_layers(&self) {
+        let live = live_replicas(&self.records);
+        for record in &self.records {
+            let Record::Ordered { replica, app, .. } = record else { continue };
+            let Some(spec) = live.get(replica).and_then(|digest| self.specs.find(digest)) else { continue };
+            if spec.like_docker.is_some()
+                && self.logged.iter().any(|one| one.attempt.0 == *replica)
+                && let Err(error) = self.volumes.claim_layer(*replica, *app, spec)
+            {
+                tracing::error!(%replica, error = bellows_types::error_chain(&error), "cannot keep the files of a replica");
             }
         }
     }

@@ -14,6 +14,7 @@ use bellows_runtime::handle::{
 };
 use bellows_runtime::mount_spec::MountedFile;
 use bellows_runtime::spec::EgressTarget;
+use bellows_runtime::volume::StoppedRoot;
 use bellows_runtime::{ContainerId, ContainerLimits, ContainerSpec};
 
 /// The operations of [`bellows_runtime::Runtime`], which documents them.
@@ -27,6 +28,8 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn reap(&self, id: &ContainerId) -> Result<EndedContainer, Error>;
     /// Deletes the files of a replica's last attempt, and releases its resources.
     fn delete_files(&self, replica: ReplicaId);
+    /// Returns the files of a replica's last attempt, if that has ended and they are not deleted.
+    fn stopped_root(&self, replica: ReplicaId) -> Result<Option<StoppedRoot>, Error>;
     /// Deletes the log and the record.
     fn forget(&self, id: &ContainerId) -> Result<(), Error>;
     /// Returns the containers of an earlier runtime.
@@ -125,6 +128,9 @@ impl ContainerRuntime for SharedRuntime {
         if let Some(runtime) = &*self.0.read().unwrap_or_else(PoisonError::into_inner) {
             runtime.delete_files(&replica.to_string());
         }
+    }
+    fn stopped_root(&self, replica: ReplicaId) -> Result<Option<StoppedRoot>, Error> {
+        self.with(|runtime| runtime.stopped_root(&replica.to_string()))
     }
     fn forget(&self, id: &ContainerId) -> Result<(), Error> {
         self.with(|runtime| runtime.forget(id))

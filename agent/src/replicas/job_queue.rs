@@ -17,6 +17,7 @@ use crate::event::FreezeReply;
 pub(crate) enum Job {
     Launch {
         replica: ReplicaId,
+        app: bellows_agent_core::AppId,
         attempt: u32,
         spec: Arc<AppSpec>,
         oom_score: i16,

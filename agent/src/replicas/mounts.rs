@@ -1,19 +1,20 @@
 //! Adds an app's files, secrets and volumes to its containers, and updates secrets while these run.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bellows_agent_core::ReplicaId;
+use bellows_agent_core::input::LaunchFailure;
+use bellows_agent_core::{AppId, ReplicaId};
 use bellows_image::Image;
 use bellows_proto::types::folder_entry::Content;
-use bellows_proto::types::{AppSpec, FileMount, FolderEntry, SecretMount};
+use bellows_proto::types::{AppSpec, FileMount, FolderEntry, OnNewImage, SecretMount, VolumeMount};
 use bellows_registry::blocking;
 use bellows_runtime::mount_spec::{
     ContainerMount, MountSource, MountedEntry, MountedEntryKind, MountedFile, MountedFolder, VolumeMountOptions,
 };
-use bellows_runtime::volume::OpenVolume;
+use bellows_runtime::volume::{OpenVolume, VolumeSource};
 use bellows_runtime::{ContainerId, ContainerSpec};
 use bellows_types::app::mounts::{SECRETS_FOLDER, fill_template};
 use bellows_types::error_chain;
@@ -48,21 +49,30 @@ impl ReplicaMounts {
         app: &AppSpec,
         image: &Image,
         spec: &mut ContainerSpec,
-    ) -> Result<Vec<OpenVolume>, String> {
+    ) -> Result<Vec<OpenVolume>, LaunchFailure> {
         let mut mounted = Vec::new();
         let Some(mounts) = &app.mounts else { return Ok(mounted) };
-        self.add_variables(app, spec)?;
+        self.add_variables(app, spec).map_err(LaunchFailure::Transient)?;
+        let owner = |name: &str| owner(app, image, name).map_err(LaunchFailure::Transient);
+        let is_source = |file: &FileMount, volume: &VolumeMount| file.folder.is_some() && file.path == volume.path;
+        let user = (spec.user.uid, spec.user.gid);
         let mut add = |target: &str, source| spec.mounts.push(ContainerMount { target: target.into(), source });
         for volume in &mounts.volumes {
-            let claimed = self.volumes.claim(replica, &app.tenant, volume);
-            let (file, mount) = claimed.map_err(|error| format!("volume {}: {}", volume.name, error_chain(&error)))?;
+            let (file, mount) =
+                self.volumes.claim(replica, &app.tenant, volume).map_err(|error| failed(volume, &error))?;
+            if let Some(source) = mounts.files.iter().find(|file| is_source(file, volume)) {
+                let (entries, (uid, gid)) = (folder_entries(source), owner(&source.owner)?);
+                let updated = mount.update_from(VolumeSource::Entries(&entries), &app.name, (uid.into(), gid.into()));
+                updated.map_err(|error| failed(volume, &error))?;
+            }
+            follow_image(&mount, volume, app, image, user)?;
             let options =
                 VolumeMountOptions { read_only: volume.read_only, no_copy: volume.no_copy, shared: volume.shared };
             add(&volume.path, MountSource::Volume(file, options));
             mounted.push(mount);
         }
-        for file in &mounts.files {
-            add(&file.path, file_source(file, owner(app, image, &file.owner)?));
+        for file in mounts.files.iter().filter(|file| !mounts.volumes.iter().any(|volume| is_source(file, volume))) {
+            add(&file.path, file_source(file, owner(&file.owner)?));
         }
         mounts.host_folders.iter().for_each(|folder| {
             add(&folder.path, MountSource::HostFolder { path: (&folder.source).into(), writable: folder.writable })
@@ -70,8 +80,8 @@ impl ReplicaMounts {
         mounts.tmpfs.iter().for_each(|tmpfs| add(&tmpfs.path, MountSource::Tmpfs { size_bytes: tmpfs.size_bytes }));
         let mut files = Vec::new();
         for secret in secrets(app).filter(|secret| secret.env.is_empty()) {
-            let (content, owner) = (self.secrets.wait_for(app, secret)?, owner(app, image, &secret.owner)?);
-            files.push((secret.file.clone(), MountedFile { content, mode: secret.mode, owner }));
+            let content = self.secrets.wait_for(app, secret).map_err(LaunchFailure::Transient)?;
+            files.push((secret.file.clone(), MountedFile { content, mode: secret.mode, owner: owner(&secret.owner)? }));
         }
         if !files.is_empty() {
             add(SECRETS_FOLDER, MountSource::Secrets(files));
@@ -79,6 +89,34 @@ impl ReplicaMounts {
         // Folders come before what is mounted in them.
         spec.mounts.sort_by(|a, b| a.target.cmp(&b.target));
         Ok(mounted)
+    }
+
+    /// Returns the file of the replica's stored layer, if its app has one. Blocks.
+    pub(crate) fn claim_layer(
+        &self,
+        replica: ReplicaId,
+        app: AppId,
+        spec: &AppSpec,
+    ) -> Result<Option<PathBuf>, LaunchFailure> {
+        let claimed = self.volumes.claim_layer(replica, app, spec);
+        let claimed =
+            claimed.map_err(|error| LaunchFailure::Transient(format!("its files: {}", error_chain(&error))))?;
+        if let Some(predecessor) = claimed.as_ref().and_then(|layer| layer.predecessor) {
+            self.containers.delete_files(predecessor);
+        }
+        Ok(claimed.map(|layer| layer.file))
+    }
+
+    /// Copies the files of an ended attempt into its stored layer, if it has run without that. Blocks.
+    ///
+    /// Such a container was started by an earlier release.
+    pub(crate) fn store_temporary_layer(&self, replica: ReplicaId) -> Result<(), Box<dyn std::error::Error>> {
+        let Some(layer) = self.volumes.layer_of_replica(replica) else { return Ok(()) };
+        if OpenVolume::if_mounted(&layer.file)?.is_some() {
+            return Ok(());
+        }
+        let Some(root) = self.containers.stopped_root(replica)? else { return Ok(()) };
+        Ok(root.save_as_layer(&self.images.ready(&layer.image)?.root, &layer.file)?)
     }
 
     /// Adds the secrets that are variables. Blocks.
@@ -145,11 +183,45 @@ impl ReplicaMounts {
     }
 }
 
-fn file_source(file: &FileMount, owner: (u16, u16)) -> MountSource {
-    let Some(folder) = &file.folder else {
-        let content = if file.data.is_empty() { file.content.as_bytes() } else { &file.data };
-        return MountSource::File(MountedFile { content: content.to_vec(), mode: file.mode, owner });
+fn failed(volume: &VolumeMount, error: &(dyn std::error::Error + 'static)) -> LaunchFailure {
+    LaunchFailure::Transient(format!("volume {}: {}", volume.name, error_chain(error)))
+}
+
+/// Carries out `on_new_image`. `user` gets a volume that is filled now.
+fn follow_image(
+    mount: &OpenVolume,
+    volume: &VolumeMount,
+    app: &AppSpec,
+    image: &Image,
+    user: (u32, u32),
+) -> Result<(), LaunchFailure> {
+    let (root, id, path) = (&*image.root, &*image.digest.to_string(), Path::new(&volume.path));
+    let would_hide = match volume.on_new_image() {
+        OnNewImage::Unspecified => Ok(false),
+        OnNewImage::Stop => mount.hides_files_of(root, id, path),
+        OnNewImage::Update => {
+            mount.update_from(VolumeSource::Image { root, id, path }, &app.name, user).map(|()| false)
+        }
     };
+    if !would_hide.map_err(|error| failed(volume, &error))? {
+        return Ok(());
+    }
+    let VolumeMount { name, path, .. } = volume;
+    Err(LaunchFailure::Permanent(format!(
+        "volume {name} would hide the image's new files. To use those, add `disposable: [{path}]`; \
+         to keep the volume's, add `volumes: [{{name: {name}, path: {path}}}]`"
+    )))
+}
+
+fn file_source(file: &FileMount, owner: (u16, u16)) -> MountSource {
+    if file.folder.is_some() {
+        return MountSource::Folder(MountedFolder { entries: folder_entries(file), owner });
+    }
+    let content = if file.data.is_empty() { file.content.as_bytes() } else { &file.data };
+    MountSource::File(MountedFile { content: content.to_vec(), mode: file.mode, owner })
+}
+
+fn folder_entries(file: &FileMount) -> Vec<MountedEntry> {
     let entry = |FolderEntry { path, mode, content }| {
         let kind = match content {
             None => MountedEntryKind::Folder { mode },
@@ -159,10 +231,7 @@ fn file_source(file: &FileMount, owner: (u16, u16)) -> MountSource {
         MountedEntry { path: path.into(), kind }
     };
     let top = FolderEntry { path: ".".to_owned(), mode: file.mode, content: None };
-    MountSource::Folder(MountedFolder {
-        entries: folder.entries.iter().cloned().chain([top]).map(entry).collect(),
-        owner,
-    })
+    file.folder.iter().flat_map(|folder| &folder.entries).cloned().chain([top]).map(entry).collect()
 }
 
 fn secrets(app: &AppSpec) -> impl Iterator<Item = &SecretMount> {

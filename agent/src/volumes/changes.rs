@@ -3,11 +3,12 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
-use std::sync::MutexGuard;
+use std::sync::{Arc, MutexGuard};
 
 use bellows_agent_core::Bytes;
 use bellows_agent_core::volumes::FileChange;
-use bellows_runtime::volume::{self, OpenVolume, UnmountedVolume};
+use bellows_image::Image;
+use bellows_runtime::volume::{self, FolderToSave, OpenVolume, UnmountedVolume};
 use bellows_types::volume::{VolumeAction, VolumeFileState, VolumeLabel};
 use tempfile::NamedTempFile;
 
@@ -16,12 +17,38 @@ use super::file_lock::FileWork;
 use super::repairs::has_errors;
 use super::{CallCancellation, KeyListing, StoreState, VolumeError, VolumeStore, inode, report, sync_folder};
 
+/// The files with which a volume is created.
+pub(crate) struct FirstFiles {
+    pub(crate) folder: FolderToSave,
+    /// In the replica.
+    pub(crate) path: String,
+    /// The replica's image.
+    pub(crate) image: Arc<Image>,
+}
+
+impl FirstFiles {
+    /// Returns `declared`, or more if the files would fill over half of it.
+    fn volume_size(&self, declared: Bytes) -> io::Result<Bytes> {
+        const FILE_SYSTEM_BYTES: u64 = 32 << 20;
+        let twice = 2 * self.folder.needed_bytes()?;
+        Ok(if twice <= declared.0 { declared } else { Bytes(twice.next_multiple_of(1 << 20) + FILE_SYSTEM_BYTES) })
+    }
+
+    /// Also records the image's files, with which those of later images are compared.
+    fn copy_into(&self, file: &Path) -> io::Result<()> {
+        let (root, id) = (&self.image.root, self.image.digest.to_string());
+        OpenVolume::open(file)?.hides_files_of(root, &id, Path::new(&self.path))?;
+        self.folder.copy_into(file)
+    }
+}
+
 impl VolumeStore {
     /// Decides twice: at once, so that a call without effect never waits, and again when it has the file's lock.
     pub(crate) fn apply(
         &self,
         label: &VolumeLabel,
         action: VolumeAction,
+        first_files: Option<&FirstFiles>,
         cancellation: &CallCancellation,
     ) -> Result<(), VolumeError> {
         let decide = |listing: &KeyListing| listing.rules().decide(label, action).map_err(VolumeError::Refused);
@@ -38,7 +65,7 @@ impl VolumeStore {
             FileChange::Nothing => self.commit(state),
             FileChange::Create { size } => {
                 drop(state);
-                self.create(label, size, cancellation)
+                self.create(label, size, first_files, cancellation)
             }
             FileChange::Grow { file, size } => {
                 drop(state);
@@ -104,9 +131,17 @@ impl VolumeStore {
         volume.grow(size.0).and_then(|()| volume.mount()?.remove_lost_and_found()).map_err(failed_to("grow", path))
     }
 
-    fn create(&self, label: &VolumeLabel, size: Bytes, cancellation: &CallCancellation) -> Result<(), VolumeError> {
+    fn create(
+        &self,
+        label: &VolumeLabel,
+        size: Bytes,
+        first_files: Option<&FirstFiles>,
+        cancellation: &CallCancellation,
+    ) -> Result<(), VolumeError> {
+        let size = first_files.map_or(Ok(size), |files| files.volume_size(size)).map_err(VolumeError::NotSaved)?;
         let file = self.unfinished(size)?;
         volume::format(file.path()).map_err(failed_to("format a file in", &self.folder))?;
+        first_files.map_or(Ok(()), |files| files.copy_into(file.path())).map_err(VolumeError::NotSaved)?;
         self.install(file, label, VolumeFileState::Active, |listing| {
             match listing.rules().decide(label, VolumeAction::Create { size }).map_err(VolumeError::Refused)? {
                 FileChange::Create { .. } => cancellation.check(),

@@ -5,6 +5,7 @@
 //! | `file_name` | the label and the state in a file's name |
 //! | `claims` | which replica uses which file, and what is done before a mount |
 //! | `changes` | creates, grows, renames and deletes files |
+//! | `layers` | the writable layers that outlast their replicas |
 //! | `repairs` | checks of file systems |
 //! | `transfer`, `stream` | moves and backups, and their formats |
 //! | `report` | measurements for the leader |
@@ -17,6 +18,7 @@ mod claims;
 mod error;
 mod file_lock;
 mod file_name;
+mod layers;
 mod repairs;
 mod report;
 mod stream;
@@ -37,6 +39,7 @@ use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeLabel, VolumeRepo
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
 
+pub(crate) use self::changes::FirstFiles;
 pub(crate) use self::claims::UNMANAGED;
 use self::claims::VolumeClaim;
 pub(crate) use self::error::VolumeError;
@@ -63,6 +66,7 @@ pub(crate) struct VolumeStore {
 struct StoreState {
     /// By replica and key.
     claims: BTreeMap<ReplicaId, BTreeMap<String, VolumeClaim>>,
+    layer_users: BTreeMap<ReplicaId, layers::ClaimedLayer>,
     /// The holders of file locks, by key and generation.
     work: BTreeMap<(String, VolumeGeneration), FileWork>,
     /// By inode, which a rename keeps.
@@ -91,7 +95,7 @@ impl VolumeStore {
         let report = watch::Sender::default();
         let store = Self { folder, state: Mutex::default(), unlocked: Condvar::new(), report };
         // The report names a folder that cannot be read.
-        for entry in fs::read_dir(&store.folder).into_iter().flatten().flatten() {
+        for entry in [&store.folder, &store.layer_folder()].into_iter().flat_map(fs::read_dir).flatten().flatten() {
             if let Err(error) = recover(&entry.path(), &entry.file_name().to_string_lossy()) {
                 tracing::error!(path = %entry.path().display(), %error, "cannot prepare a volume's file");
             }

@@ -95,6 +95,7 @@ impl VolumeStore {
         let report = self.current_report(state).unwrap_or_else(|error| VolumeReport {
             // An empty list would tell the leader that the data is gone.
             files: self.report.borrow().files.clone(),
+            layers: self.report.borrow().layers.clone(),
             room: Bytes(0),
             problem: Some(error_chain(&error)),
         });
@@ -112,7 +113,12 @@ impl VolumeStore {
         state.measurements.retain(|inode, _| inodes.contains(inode));
         state.mount_failures.retain(|inode, _| inodes.contains(inode));
         state.failed_repairs.retain(|inode, _| inodes.contains(inode));
-        Ok(VolumeReport { files, room: self.room()?, problem: volume::missing_requirement() })
+        Ok(VolumeReport {
+            files,
+            layers: self.stored_layers()?,
+            room: self.room()?,
+            problem: volume::missing_requirement(),
+        })
     }
 }
 
@@ -156,6 +162,7 @@ fn damage(health: &VolumeHealth) -> Option<String> {
 
 fn differs_noticeably(old: &VolumeReport, new: &VolumeReport) -> bool {
     old.problem != new.problem
+        || old.layers != new.layers
         || old.room.0.abs_diff(new.room.0) > NOTICEABLE_ROOM.max(new.room.0 / NOTICEABLE_PARTS)
         || (old.room.0 == 0) != (new.room.0 == 0)
         || old.files.len() != new.files.len()
@@ -189,7 +196,7 @@ mod tests {
         let state = VolumeFileState::Active;
         let file =
             HeldVolume { label: VolumeLabel::default(), state, size: Bytes(10_000), usage: Some(usage), problem: None };
-        VolumeReport { files: vec![file], room: Bytes(room_mib << 20), problem: None }
+        VolumeReport { files: vec![file], room: Bytes(room_mib << 20), ..VolumeReport::default() }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use bellows_agent_core::input::{LaunchFailure, ReplicaSample, UsageCounters, WorkerSample};
-use bellows_agent_core::{Bytes, ExitStatus, Input, Millis, ReplicaId};
+use bellows_agent_core::{AppId, Bytes, ExitStatus, Input, Millis, ReplicaId};
 use bellows_proto::types::AppSpec;
 use bellows_runtime::ContainerId;
 use bellows_runtime::handle::{self, Error, MainThreadState, RunningContainer};
@@ -72,7 +72,9 @@ impl Worker {
 
     fn perform(&self, job: Job) {
         match job {
-            Job::Launch { replica, attempt, spec, oom_score } => self.launch(replica, attempt, &spec, oom_score),
+            Job::Launch { replica, app, attempt, spec, oom_score } => {
+                self.launch(replica, attempt, app, &spec, oom_score)
+            }
             Job::SetOomScores => self.queue.oom_scores.set_all(|id, score| {
                 log_failure("set the OOM score of", id, self.containers.set_oom_score(id, score));
             }),
@@ -110,8 +112,8 @@ impl Worker {
         }
     }
 
-    fn launch(&self, replica: ReplicaId, attempt: u32, spec: &Arc<AppSpec>, oom_score: i16) {
-        match self.try_launch(replica, attempt, spec, oom_score) {
+    fn launch(&self, replica: ReplicaId, attempt: u32, app: AppId, spec: &Arc<AppSpec>, oom_score: i16) {
+        match self.try_launch(replica, attempt, app, spec, oom_score) {
             Ok(running) => {
                 self.attempts.started(replica, attempt);
                 let logged = self.containers.log_until_forgotten(&running.id).map(|files| {
@@ -137,13 +139,15 @@ impl Worker {
         &self,
         replica: ReplicaId,
         attempt: u32,
+        app: AppId,
         spec: &AppSpec,
         oom_score: i16,
     ) -> Result<RunningContainer, LaunchFailure> {
         let image = self.images.ready(own_manifest(spec)).map_err(|error| failure::of_image(&error))?;
         let container = container_spec(container_id(replica, attempt), replica, &self.node, spec, &image);
         let mut container = container.map_err(|error| failure::of_image(&error))?;
-        let _volumes = self.mounts.add_all(replica, spec, &image, &mut container).map_err(LaunchFailure::Transient)?;
+        let _volumes = self.mounts.add_all(replica, spec, &image, &mut container)?;
+        container.stored_layer = self.mounts.claim_layer(replica, app, spec)?;
         container.limits = startup_limits(container.limits, self.cpu_milli);
         container.oom_score = oom_score;
         self.containers.launch(&container).map_err(|error| failure::of_launch(&error))
@@ -214,6 +218,9 @@ impl Worker {
                 ExitStatus::Unknown
             }
         };
+        if let Err(error) = self.mounts.store_temporary_layer(replica) {
+            tracing::error!(container = %id, error = error_chain(&*error), "cannot keep the files of a container");
+        }
         self.attempts.exited(replica, attempt);
         match self.containers.layer_usage_at_exit(&id) {
             Ok(Some(layer)) if layer.is_full() => self.send_input(Input::FailedWithFullScratch { replica, attempt }),

@@ -122,6 +122,12 @@ impl ContainerRuntime for MemoryRuntime {
         Ok(ended(id, container.exit))
     }
     fn delete_files(&self, _: bellows_agent_core::ReplicaId) {}
+    fn stopped_root(
+        &self,
+        _: bellows_agent_core::ReplicaId,
+    ) -> Result<Option<bellows_runtime::volume::StoppedRoot>, Error> {
+        Ok(None)
+    }
     fn forget(&self, id: &ContainerId) -> Result<(), Error> {
         self.lock().remove(id).map(drop).ok_or_else(|| Error::NoSuchContainer(id.clone()))
     }

@@ -161,6 +161,9 @@ impl<'a> ClusterView<'a> {
 
     /// Returns a node's label as its agent reported it, or as given at the join before the first report.
     pub fn label(&self, node: NodeId, key: &str) -> Option<&'a str> {
+        if key == crate::plan::layers::NODE_WITH_FILES {
+            return self.model.nodes.get(&node).map(|node| node.name.as_str());
+        }
         let status = self.state.node(node)?;
         let labels = if status.ever_heard { &status.facts.labels } else { &self.model.nodes.get(&node)?.labels };
         labels.get(key).map(String::as_str)

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::CheckTiming;
-use bellows_types::app::mounts::VolumeMount;
 use bellows_types::{AppId, AppSpec, Bytes, ClusterRange, Generation, Millis, OperationId, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -75,9 +74,13 @@ pub enum Request {
         tenant: String,
         name: String,
         is_stopped: bool,
-        /// Of the serving revision.
-        #[serde(default)]
-        image: ImageFacts,
+    },
+    /// Says what the `VOLUME`s of an app are that an earlier release has stored.
+    CompleteStoredApp {
+        app: AppId,
+        generation: Generation,
+        /// Of the images of its newest and its last good revision.
+        folders: Vec<String>,
     },
     SetMetric(MetricUpdate),
     SetRebalancing(bool),
@@ -239,6 +242,8 @@ pub struct AppRequest {
     pub ports_without_protocol: BTreeSet<u32>,
     #[serde(default)]
     pub image: ImageFacts,
+    #[serde(default)]
+    pub image_volumes: Option<ImageVolumeNames>,
 }
 
 /// What an app can take from its image.
@@ -249,17 +254,17 @@ pub struct ImageFacts {
     /// The program of `HEALTHCHECK`. Empty without one.
     pub check: Vec<String>,
     pub timing: CheckTiming,
-    /// The folders of `VOLUME`.
-    pub folders: Vec<DataFolder>,
+    /// The folders of `VOLUME`, sorted.
+    pub folders: Vec<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DataFolder {
-    pub path: String,
-    /// The volume for it and its size, if the request has `image_volumes`.
-    pub volume: Option<(VolumeMount, Bytes)>,
-    /// The replica that runs now is known to have no files there.
-    pub is_empty: bool,
+/// What a file says about the volumes for its image's `VOLUME`s.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageVolumeNames {
+    /// The start of their names.
+    pub prefix: String,
+    /// By name, for those that do not have the default size.
+    pub sizes: BTreeMap<String, Bytes>,
 }
 
 impl From<AppSpec> for AppRequest {
@@ -270,6 +275,7 @@ impl From<AppSpec> for AppRequest {
             default_memory: false,
             ports_without_protocol: BTreeSet::new(),
             image: ImageFacts::default(),
+            image_volumes: None,
         }
     }
 }

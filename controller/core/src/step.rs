@@ -332,6 +332,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
             routing::mark_unconfirmed(ctx);
             routing::refresh_fallbacks(ctx);
             plan::volumes::mark_waiting(ctx);
+            plan::layers::sweep(ctx);
             routing::send_notices(ctx);
             ctx.state.tenant_limits.is_use_due = true;
             ctx.state.operations.due = true;

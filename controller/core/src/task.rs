@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::pool::PoolSpec;
-use bellows_types::volume::{VolumeAction, VolumeLabel};
+use bellows_types::volume::{StoppedFolder, StoredLayer, VolumeAction, VolumeLabel};
 use bellows_types::{Bytes, Fence, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,12 @@ pub enum Task {
         node: NodeId,
         label: VolumeLabel,
         action: VolumeAction,
+        /// A volume that is created gets these files.
+        files_of: Option<StoppedFolder>,
+    },
+    DeleteLayer {
+        node: NodeId,
+        layer: StoredLayer,
     },
     /// Stores data as a staged file of at least this size.
     Stage {

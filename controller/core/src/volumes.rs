@@ -1,11 +1,11 @@
 //! Compares the recorded volumes with the files that nodes report: who may use which file, and what is wrong with a volume.
 
-use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeUsage};
+use bellows_types::volume::{HeldVolume, StoppedFolder, VolumeFileState, VolumeUsage};
 use bellows_types::{AppId, AppSpec, Bytes, NodeId, VolumeGeneration};
 
 use crate::context::ClusterView;
 use crate::model::volumes::{VolumeRecord, key_in_command, mounts_volume, restore_command, shares_volume, volume_keys};
-use crate::model::{App, split_key};
+use crate::model::{App, split_key, with_tenant_flag};
 use crate::state::node::Liveness;
 use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaRole};
 
@@ -100,6 +100,30 @@ impl<'a> ClusterView<'a> {
             // Nothing is known of an app that was removed before this leader's time, but its replicas end soon.
             None => replica.ownership == OwnershipStatus::AppRemoved,
         }
+    }
+
+    /// Returns whether a volume on the node has yet to get the files of the app's replica.
+    pub fn has_files_to_save(&self, app: AppId, node: NodeId) -> bool {
+        let mut keys = self.model.apps.get(&app).into_iter().flat_map(App::volume_keys);
+        keys.any(|key| self.model.volumes.get(&key).is_some_and(|record| record.is_in_replica() && record.node == node))
+    }
+
+    /// Returns whether a replica may still write the files that a volume is to get.
+    pub fn may_write_files_of(&self, key: &str, record: &VolumeRecord) -> bool {
+        let may_write = |app: &App| {
+            self.replicas_of(app.id).any(|(_, replica)| replica.node == record.node)
+                || self.state.apps.get(&app.id).is_some_and(|status| !status.allowances.is_empty())
+        };
+        record.is_in_replica() && self.volume_users(key).filter(|app| app.run.is_none()).any(may_write)
+    }
+
+    /// Returns the folder whose files a volume gets: that of its app's stopped replica.
+    pub fn files_for(&self, key: &str) -> Option<StoppedFolder> {
+        self.model.volumes.get(key).filter(|record| record.is_in_replica())?;
+        self.volume_users(key).filter(|app| app.run.is_none()).find_map(|app| {
+            let mount = app.active_specs().flat_map(AppSpec::volumes).find(|mount| mount.name == split_key(key).1)?;
+            Some(StoppedFolder { app: app.id, path: mount.path.clone() })
+        })
     }
 
     /// Returns why no replica of this spec may start now, whichever node has room.
@@ -288,8 +312,17 @@ impl<'a> ClusterView<'a> {
             let node = self.is_gone(record.node).then(|| self.node_name(record.node))?;
             Some(format!("volume {key} is on {node}, which is lost; wait for it, or run {}", restore_command(key)))
         };
+        let unsaved = || {
+            let app = self.volume_users(key).next().filter(|_| self.may_write_files_of(key, record))?;
+            let name = with_tenant_flag(&app.current.spec.tenant, &app.current.spec.name);
+            Some(format!(
+                "volume {key} gets the files of the replica when that next stops. Until then they are in no backup, and \
+                 a reboot deletes them; run `bellows restart {name}`"
+            ))
+        };
         self.lost_data(key, record)
             .or_else(of_node)
+            .or_else(unsaved)
             .or_else(|| self.awaited_holder(key, record).filter(|_| !self.may_miss_replicas()))
             .or_else(of_file)
             .or_else(of_step)

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_core::model::command::{AdoptedRevision, AppDeclaration, Change, UnknownNode};
+use bellows_core::model::command::{AdoptedRevision, AppDeclaration, Change, KeptFiles, UnknownNode};
 use bellows_proto::log as wire;
 use bellows_types::wire::{convert_each, required};
 use bellows_types::{AppId, Generation, NodeId, RevisionNumber, SpecDigest};
@@ -44,6 +44,25 @@ pub(super) fn apps_from_log(apply: wire::ApplyApps) -> Result<Change> {
         removed: apply.removed.into_iter().map(AppId).collect(),
         fingerprint: apply.fingerprint,
     })
+}
+
+pub(super) fn kept_files_to_log(kept: &KeptFiles) -> wire::KeepFiles {
+    wire::KeepFiles {
+        app: kept.app.0,
+        generation: kept.generation.0,
+        revisions: kept.revisions.iter().map(|(number, new)| (number.0, declaration_to_log(new))).collect(),
+        volumes: kept.volumes.iter().map(|(key, node)| (key.clone(), node.0)).collect(),
+    }
+}
+
+pub(super) fn kept_files_from_log(kept: wire::KeepFiles) -> Result<Change> {
+    let revision = |(number, new)| Ok((RevisionNumber(number), declaration_from_log(new)?));
+    Ok(Change::KeepFiles(KeptFiles {
+        app: AppId(kept.app),
+        generation: Generation(kept.generation),
+        revisions: kept.revisions.into_iter().map(revision).collect::<Result<_>>()?,
+        volumes: kept.volumes.into_iter().map(|(key, node)| (key, NodeId(node))).collect(),
+    }))
 }
 
 pub(super) fn adopted_to_log(adopted: &AdoptedRevision) -> wire::AdoptedRevision {

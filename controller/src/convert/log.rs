@@ -89,6 +89,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
             Wire::SetSecret(wire::SetSecret { key: key.clone(), sealed: value.clone().map(|value| value.0) })
         }
         Change::RaiseFeatureLevel(level) => Wire::RaiseFeatureLevel(*level),
+        Change::KeepFiles(kept) => Wire::KeepFiles(super::declarations::kept_files_to_log(kept)),
         Change::Resume => Wire::Resume(wire::Resume {}),
         Change::RecordEnded { ended } => {
             Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() })
@@ -206,6 +207,7 @@ fn change_from_log(change: wire::command::Change) -> Result<Change> {
         Wire::SetSecret(set) => Change::SetSecret { key: set.key, value: set.sealed.map(SealedSecret) },
         Wire::SetVolumes(set) => migrate::set_volumes(set),
         Wire::RaiseFeatureLevel(level) => Change::RaiseFeatureLevel(level),
+        Wire::KeepFiles(kept) => super::declarations::kept_files_from_log(kept)?,
         Wire::ChooseRange(range) => Change::ChooseRange(range_from_log(&range)?),
         Wire::Resume(wire::Resume {}) => Change::Resume,
         Wire::ApplyApps(apply) => apps_from_log(apply)?,

@@ -1,12 +1,10 @@
 //! Reads what apps can take from the config of an image.
 
-use bellows_core::input::{DataFolder, ImageFacts};
+use bellows_core::input::ImageFacts;
 use bellows_image::{Digest, Store};
-use bellows_proto::types::ImageVolumes;
 use bellows_types::app::CheckTiming;
 use bellows_types::app::bounds::{self, Bounds};
-use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, SECRETS_FOLDER, VolumeMount, is_mount_path, is_within};
-use bellows_types::app::names::{dashed, shortened};
+use bellows_types::app::mounts::{SECRETS_FOLDER, is_mount_path, is_within};
 use bellows_types::{Architecture, Millis};
 use serde_json::Value;
 
@@ -31,12 +29,11 @@ pub(super) fn read_facts(config: &[u8]) -> ImageFacts {
     let mut paths: Vec<String> = keys("Volumes").filter_map(|path| mount_path(path)).collect();
     paths.sort();
     paths.dedup();
-    let folder = |path| DataFolder { path, volume: None, is_empty: false };
     ImageFacts {
         ports: ports.filter(|port| *port > 0).collect(),
         check: check_program(&config),
         timing: check_timing(&config["Healthcheck"]),
-        folders: paths.into_iter().take(MAX_FOLDERS).map(folder).collect(),
+        folders: paths.into_iter().take(MAX_FOLDERS).collect(),
     }
 }
 
@@ -76,36 +73,18 @@ fn check_timing(check: &Value) -> CheckTiming {
     }
 }
 
-/// Gives each folder its volume. The two dashes keep its name apart from those that a Compose file declares.
-pub(crate) fn name_volumes(image: &mut ImageFacts, wanted: &ImageVolumes) {
-    for folder in &mut image.folders {
-        let name = shortened(format!("{}--{}", wanted.prefix, dashed(&folder.path)).trim_end_matches('-').to_owned());
-        let size_bytes = wanted.sizes.get(&name).copied().unwrap_or(DEFAULT_VOLUME_BYTES);
-        folder.volume = Some((
-            VolumeMount { name, path: folder.path.clone(), ..VolumeMount::default() },
-            bellows_types::Bytes(size_bytes),
-        ));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn odd_entries_are_corrected_or_left_out() {
-        let mut facts = read_facts(
+        let facts = read_facts(
             br#"{"config": {"ExposedPorts": {"53/udp": {}, "80/tcp": {}, "81": {}, "0/tcp": {}}, "Shell": ["bash", "-c"],
                 "Volumes": {"/var/lib/My_DB/": {}, "data": {}, "/data": {}, "/sys/fs/cgroup": {}, "/": {}, "/a/../b": {}},
                 "Healthcheck": {"Test": ["CMD-SHELL", "ping"], "Interval": 1000000, "Timeout": 0, "Retries": 5}}}"#,
         );
-        name_volumes(
-            &mut facts,
-            &ImageVolumes { prefix: "shop--db".to_owned(), sizes: [("shop--db--data".to_owned(), 7)].into() },
-        );
-        let volumes = facts.folders.iter().flat_map(|folder| &folder.volume);
-        let volumes: Vec<_> = volumes.map(|(volume, size)| (&*volume.name, &*volume.path, size.0)).collect();
-        assert_eq!(volumes, [("shop--db--data", "/data", 7), ("shop--db--var-lib-my-db", "/var/lib/My_DB", 4 << 30)]);
+        assert_eq!(facts.folders, ["/data", "/var/lib/My_DB"]);
         assert_eq!(facts.ports, [80, 81]);
         assert_eq!(facts.check, ["bash", "-c", "ping"]);
         assert_eq!(

@@ -2,6 +2,7 @@
 //!
 //! What needs the state to be translated is in `bellows_core::model::migrate`.
 
+mod image_volumes;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +16,7 @@ use bellows_image::files::remove_if_exists;
 use bellows_proto::log as wire;
 use bellows_types::{AppId, RevisionNumber};
 
+pub(crate) use self::image_volumes::complete_stored_apps;
 use crate::auth::Authority;
 use crate::convert::{volume_from_log, volume_to_log};
 use crate::error::{StartError, not_writable};

@@ -61,7 +61,8 @@ impl TaskRunner {
 
     async fn complete(self, id: TaskId, task: Task) -> TaskId {
         let result = match task {
-            Task::Volume { node, label, action } => self.change_file(node, &label, action).await,
+            Task::Volume { node, label, action, files_of } => self.change_file(node, &label, action, files_of).await,
+            Task::DeleteLayer { node, layer } => self.delete_layer(node, layer).await,
             Task::Stage { data, node, label, size } => self.stage(id, data, (node, &label), size).await,
             Task::Provider(pool, call) => self.providers.run(&pool, call).await,
             Task::DistributeKey => self.group.distribute_new_key().await.map(|()| TaskResult::Done),

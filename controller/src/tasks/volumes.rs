@@ -7,7 +7,7 @@ use bellows_core::input::Input as CoreInput;
 use bellows_core::task::{StagedData, TaskId, TaskResult};
 use bellows_proto::node::{VolumeCall, VolumeOperation, VolumeSize};
 use bellows_proto::types::{End, Input, input::Part};
-use bellows_types::volume::{VolumeAction, VolumeLabel};
+use bellows_types::volume::{StoppedFolder, StoredLayer, VolumeAction, VolumeLabel};
 use bellows_types::{Bytes, NodeId};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
@@ -26,8 +26,17 @@ impl TaskRunner {
         node: NodeId,
         label: &VolumeLabel,
         action: VolumeAction,
+        files_of: Option<StoppedFolder>,
     ) -> Result<TaskResult, Status> {
-        size_of(self.open(node, action.call(label))?).await.map(|_| TaskResult::Done)
+        let call = VolumeCall { files_of: files_of.map(Into::into), ..action.call(label) };
+        size_of(self.open(node, call)?).await.map(|_| TaskResult::Done)
+    }
+
+    /// The core repeats it for as long as the node reports the layer.
+    pub(super) async fn delete_layer(&self, node: NodeId, layer: StoredLayer) -> Result<TaskResult, Status> {
+        let deleted = size_of(self.calls.open(node, CallBody::DeleteLayer(layer.into()))?).await;
+        let warn = |status: &Status| tracing::warn!(%node, cause = status.message(), "cannot delete a layer; retrying");
+        deleted.inspect_err(warn).map(|_| TaskResult::Done)
     }
 
     pub(super) async fn stage(

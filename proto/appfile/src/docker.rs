@@ -19,7 +19,7 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
         "The service follows Docker in health checks, ports and restarts, and uses the image's `HEALTHCHECK`. Not with a `policy`",
     );
     app.field("image_volumes", image_volumes().optional(), |app| &mut app.image_volumes)
-        .describe("Adds a volume for each `VOLUME` of the image on which nothing is mounted");
+        .describe("Names and sizes of the volumes for the image's `VOLUME`s. With it, they have `on_new_image: keep`, as under Docker");
 }
 
 fn rules() -> ValueFormat<DockerRules> {

@@ -1,6 +1,6 @@
-//! `files`, `secrets`, `volumes`, `host_folders` and `tmpfs`.
+//! `files`, `secrets`, `volumes`, `host_folders`, `tmpfs` and `disposable`.
 
-use bellows_proto::types::{AppSpec, HostFolder, Mounts, SecretMount, TmpfsMount, VolumeMount};
+use bellows_proto::types::{AppSpec, HostFolder, Mounts, OnNewImage, SecretMount, TmpfsMount, VolumeMount};
 use bellows_types::app::bounds;
 use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, SECRET_SIGNALS, is_file_name, is_secret_template};
 use serde_json::json;
@@ -18,7 +18,7 @@ const SECRET_MODE: u32 = 0o400;
 
 pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     app.field("files", long_list("a list of files", file()), |app| &mut mounts(app).files)
-        .describe("Read-only files and folders");
+        .describe("Read-only files and folders. A folder at the path of a volume is written into that volume");
     app.field("secrets", long_list("a list, for example [db-password]", secret()), |app| &mut mounts(app).secrets)
         .describe("Secrets, as files in /run/secrets or as variables");
     app.field("volumes", long_list("a list of volumes", volume()), |app| &mut mounts(app).volumes)
@@ -27,6 +27,10 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
         .describe("Folders of the node");
     app.field("tmpfs", long_list("a list of folders", tmpfs()), |app| &mut mounts(app).tmpfs)
         .describe("Empty folders in memory");
+    app.field("disposable", long_list("a list of folders, for example [/var/cache/app]", path()), |app| {
+        &mut app.disposable
+    })
+    .describe("Folders whose files may be lost with a replica. A `VOLUME` of the image within them gets no volume");
     app.rule(|app, _, _| app.mounts = app.mounts.take().filter(|all| *all != Mounts::default()));
 }
 
@@ -120,6 +124,11 @@ fn volume() -> ValueFormat<VolumeMount> {
     block
         .field("copy", boolean().convert(|copy| !copy, |no_copy| !no_copy), |volume| &mut volume.no_copy)
         .describe("Whether an empty volume gets the files that the image has at `path` [default: true]");
+    let choices = [("keep", OnNewImage::Unspecified), ("stop", OnNewImage::Stop), ("update", OnNewImage::Update)];
+    block
+        .field("on_new_image", keyword(&choices.map(|(word, choice)| (word, i32::from(choice)))), |volume| &mut volume.on_new_image)
+        .default(0)
+        .describe("If a new image has other files at `path`: `keep` those of the volume, `stop` the rollout, or `update` the volume [default: {}]");
     block.build().named("Volume", "Storage on one node that outlives replicas")
 }
 

@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{VolumeGeneration, VolumeId};
+use crate::ids::{AppId, SpecDigest, VolumeGeneration, VolumeId};
 use crate::units::Bytes;
 
 /// Begins an upload with files for a volume, in place of a backup. One zstd frame with a tar archive follows.
@@ -80,6 +80,23 @@ pub struct VolumeReport {
     pub room: Bytes,
     /// Why the node cannot create volumes.
     pub problem: Option<String>,
+    #[serde(default)]
+    pub layers: Vec<StoredLayer>,
+}
+
+/// The writable layers that a node keeps for one template of a service that follows Docker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StoredLayer {
+    pub app: AppId,
+    /// Of [`crate::AppSpec::layer_spec`].
+    pub digest: SpecDigest,
+}
+
+/// A folder of an app's replica that has stopped. Its agent keeps the files until the leader acknowledges that stop.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoppedFolder {
+    pub app: AppId,
+    pub path: String,
 }
 
 /// What an agent does with the file of a label. Repeating an action changes nothing.
@@ -107,9 +124,11 @@ mod wire {
     use bellows_proto::node as proto;
     use proto::VolumeOperation;
 
-    use super::{HeldVolume, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport, VolumeUsage};
+    use super::{
+        HeldVolume, StoppedFolder, StoredLayer, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport, VolumeUsage,
+    };
     use crate::app::bounds::is_name;
-    use crate::ids::{VolumeGeneration, VolumeId};
+    use crate::ids::{AppId, SpecDigest, VolumeGeneration, VolumeId};
     use crate::units::Bytes;
     use crate::wire::{InvalidField, convert_all, truncated};
 
@@ -240,6 +259,7 @@ mod wire {
                 files: report.files.iter().map(Into::into).collect(),
                 room_bytes: report.room.0,
                 problem: report.problem.clone().unwrap_or_default(),
+                layers: report.layers.iter().copied().map(Into::into).collect(),
             }
         }
     }
@@ -249,7 +269,34 @@ mod wire {
 
         fn try_from(report: proto::NodeVolumes) -> Result<Self, InvalidField> {
             let files = convert_all("files", report.files)?;
-            Ok(Self { files, room: Bytes(report.room_bytes), problem: problem(report.problem) })
+            let layers = convert_all("layers", report.layers)?;
+            Ok(Self { files, room: Bytes(report.room_bytes), problem: problem(report.problem), layers })
+        }
+    }
+
+    impl From<StoredLayer> for proto::StoredLayer {
+        fn from(layer: StoredLayer) -> Self {
+            Self { app: layer.app.0, digest: layer.digest.0.to_vec() }
+        }
+    }
+
+    impl TryFrom<proto::StoredLayer> for StoredLayer {
+        type Error = InvalidField;
+
+        fn try_from(layer: proto::StoredLayer) -> Result<Self, InvalidField> {
+            Ok(Self { app: AppId(layer.app), digest: SpecDigest::from_wire("digest", &layer.digest)? })
+        }
+    }
+
+    impl From<StoppedFolder> for proto::StoppedFolder {
+        fn from(folder: StoppedFolder) -> Self {
+            Self { app: folder.app.0, path: folder.path }
+        }
+    }
+
+    impl From<proto::StoppedFolder> for StoppedFolder {
+        fn from(folder: proto::StoppedFolder) -> Self {
+            Self { app: AppId(folder.app), path: folder.path }
         }
     }
 }

@@ -14,7 +14,6 @@ mod image_mount_cache;
 mod launchers;
 mod log;
 mod machine;
-mod mounted_folder;
 mod mounts;
 mod oom_scores;
 mod process_identity;

@@ -12,9 +12,10 @@ use rustix::mount::MountAttrFlags;
 
 use super::record::ContainerRecord;
 use super::slots::Slot;
-use super::{Error, Runtime, mounted_folder};
+use super::{Error, Runtime};
 use crate::kernel::mount::{self, FsOption, MountAttributes};
 use crate::mount_spec::{ContainerMount, MountSource, MountedFile, SINGLE_FILE, VolumeMountOptions};
+use crate::mounted_folder;
 use crate::spec::{ContainerId, ContainerSpec};
 use crate::volume::OpenVolume;
 

@@ -1,7 +1,7 @@
 //! Restarts in place: a new container gets the root file system of one that has ended.
 //!
 //! It also gets that container's slot, because the files belong to the slot's user ids and are charged to its cgroup.
-//! The caller names such a series of containers by a key. Kept files do not outlast the runtime.
+//! The caller names such a series of containers by a key. Only a stored layer outlasts the runtime.
 
 use super::retained_mounts::RetainedMounts;
 use super::slots::Slot;
@@ -9,6 +9,7 @@ use super::start_container::FailedLaunch;
 use super::{EndedContainer, Error, RunningContainer, Runtime};
 use crate::launch::now_ns;
 use crate::spec::{ContainerId, ContainerSpec};
+use crate::volume::StoppedRoot;
 
 impl Runtime {
     /// As [`Self::reap`], but keeps the container's files until [`Self::launch_or_restart`] or [`Self::delete_files`].
@@ -53,6 +54,17 @@ impl Runtime {
         if let Some((slot, tenant)) = self.slots.take_kept(key) {
             self.slots.release(slot, &tenant);
         }
+    }
+
+    /// Returns the files that are kept under `key`, if any. No container may start with them while the caller reads.
+    pub fn stopped_root(&self, key: &str) -> Result<Option<StoppedRoot>, Error> {
+        let open = |slot: &mut Slot| {
+            self.keep_only_root(slot)?;
+            let Some(RetainedMounts::Root(root)) = &slot.mounts else { return Ok(None) };
+            let root = root.try_clone().map_err(|source| Error::Machine("the files of an ended container", source))?;
+            Ok(Some(StoppedRoot::new(root, slot.first_id)))
+        };
+        self.slots.with_kept(key, open).unwrap_or(Ok(None))
     }
 
     fn restart_in(&self, mut slot: Slot, spec: &ContainerSpec) -> Result<RunningContainer, Box<FailedLaunch>> {

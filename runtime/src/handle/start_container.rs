@@ -162,7 +162,7 @@ impl Runtime {
             }
             RootSource::Kept(root) => (RootfsOrigin::Kept, vec![root]),
         };
-        let disk = origin.needs_disk_layer(spec).then(|| self.create_disk_layer(spec)).transpose()?;
+        let disk = origin.needs_disk_layer(spec).then(|| self.create_disk_layer(spec, slot.first_id)).transpose()?;
         let joining = slot.group.join_method()?;
         let mut fds: Vec<BorrowedFd<'_>> = vec![
             image,

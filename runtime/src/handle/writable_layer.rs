@@ -28,13 +28,18 @@ impl Runtime {
         usage.map_err(|source| record_error(&dir, source))
     }
 
-    pub(super) fn create_disk_layer(&self, spec: &ContainerSpec) -> Result<OwnedFd, Error> {
+    /// `first_id` is the host id of the container's root.
+    pub(super) fn create_disk_layer(&self, spec: &ContainerSpec, first_id: u32) -> Result<OwnedFd, Error> {
         let folder = &self.config.state;
-        volume::mount_temporary(folder, spec.limits.scratch_bytes).map_err(|source| Error::DiskLayer {
-            id: spec.id.clone(),
-            folder: folder.clone(),
-            source,
-        })
+        let mounted = match &spec.stored_layer {
+            None => volume::mount_temporary(folder, spec.limits.scratch_bytes),
+            Some(file) => {
+                // Two overlays must not share a writable layer.
+                self.slots.flush();
+                volume::mount_layer(file, first_id)
+            }
+        };
+        mounted.map_err(|source| Error::DiskLayer { id: spec.id.clone(), folder: folder.clone(), source })
     }
 }
 

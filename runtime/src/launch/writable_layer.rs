@@ -24,10 +24,13 @@ pub fn create(size_bytes: u64) -> io::Result<OwnedFd> {
     with_directories(layer)
 }
 
-/// Turns an empty file system into a writable layer.
+/// Turns a file system into a writable layer, unless it is one.
 pub fn with_directories(layer: OwnedFd) -> io::Result<OwnedFd> {
     for dir in [c"upper", c"work", c"upper/etc"] {
-        rustix::fs::mkdirat(&layer, dir, Mode::from_raw_mode(0o755))?;
+        match rustix::fs::mkdirat(&layer, dir, Mode::from_raw_mode(0o755)) {
+            Ok(()) | Err(rustix::io::Errno::EXIST) => {}
+            Err(errno) => return Err(errno.into()),
+        }
     }
     Ok(layer)
 }

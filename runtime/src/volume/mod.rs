@@ -7,15 +7,22 @@
 //! | `space` | keeps the file's space allocated |
 //! | `populate`, `tree_copy` | give an empty volume the image's files |
 //! | `fill` | gives a new volume the files of an archive |
-//! | `temporary` | makes the file system of a writable layer on disk |
+//! | `hidden_files` | finds out whether a volume would hide files of a new image |
+//! | `source_files` | writes the changes of a source folder into a volume |
+//! | `temporary`, `stored_layer` | make the file system of a writable layer on disk |
+//! | `stopped_root` | saves the files of a container that has ended |
 //! | `health` | measures a volume |
 
 mod fill;
 mod health;
+mod hidden_files;
 mod offline;
 mod populate;
 mod programs;
+mod source_files;
 mod space;
+mod stopped_root;
+mod stored_layer;
 mod superblock;
 mod temporary;
 mod tree_copy;
@@ -34,7 +41,11 @@ use rustix::mount::MountAttrFlags;
 pub use self::health::{FileSystemUsage, VolumeHealth, inspect};
 pub use self::offline::{UnmountedVolume, format};
 pub use self::programs::missing_requirement;
+pub use self::source_files::VolumeSource;
 pub use self::space::{allocate, reserve};
+pub use self::stopped_root::{FolderToSave, StoppedRoot};
+pub use self::stored_layer::format_layer;
+pub(crate) use self::stored_layer::mount_layer;
 use self::superblock::Superblock;
 pub(crate) use self::temporary::mount_temporary;
 use crate::kernel::loop_device::{self, LoopDevice};

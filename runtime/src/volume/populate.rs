@@ -152,8 +152,8 @@ fn explain(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), text)
 }
 
-/// Opens a folder of the image, and resolves links as the container would. Returns `None` if the image has no folder there.
-fn image_folder(image: &Path, path: &Path) -> io::Result<Option<OwnedFd>> {
+/// Opens a folder of a root file system, and resolves links as a container would. Returns `None` if there is no folder.
+pub(super) fn image_folder(image: &Path, path: &Path) -> io::Result<Option<OwnedFd>> {
     let image = File::open(image)?;
     loop {
         match rustix::fs::openat2(&image, path, FOLDER, Mode::empty(), ResolveFlags::IN_ROOT) {
@@ -165,7 +165,7 @@ fn image_folder(image: &Path, path: &Path) -> io::Result<Option<OwnedFd>> {
     }
 }
 
-fn open_folder(parent: &OwnedFd, name: &str) -> io::Result<Option<OwnedFd>> {
+pub(super) fn open_folder(parent: &OwnedFd, name: impl rustix::path::Arg) -> io::Result<Option<OwnedFd>> {
     match rustix::fs::openat(parent, name, FOLDER | OFlags::NOFOLLOW, Mode::empty()) {
         Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
         opened => Ok(Some(opened?)),
@@ -173,7 +173,7 @@ fn open_folder(parent: &OwnedFd, name: &str) -> io::Result<Option<OwnedFd>> {
 }
 
 /// Ignores the staging folder.
-fn is_empty(folder: &OwnedFd) -> io::Result<bool> {
+pub(super) fn is_empty(folder: &OwnedFd) -> io::Result<bool> {
     for entry in fs::read_dir(path_of(folder))? {
         if entry?.file_name() != STAGING {
             return Ok(false);
@@ -183,7 +183,7 @@ fn is_empty(folder: &OwnedFd) -> io::Result<bool> {
 }
 
 /// The dot makes the path name the folder also for calls that do not follow a link.
-fn path_of(folder: &OwnedFd) -> PathBuf {
+pub(super) fn path_of(folder: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}/.", folder.as_raw_fd()).into()
 }
 
@@ -192,10 +192,10 @@ static LOCKED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 static UNLOCKED: Condvar = Condvar::new();
 
 /// Makes other launches with the same volume wait. It is not a file lock in the volume, because a container could hold that forever.
-struct PopulateLock<'a>(&'a str);
+pub(super) struct PopulateLock<'a>(&'a str);
 
 impl<'a> PopulateLock<'a> {
-    fn acquire(device: &'a str) -> Self {
+    pub(super) fn acquire(device: &'a str) -> Self {
         let locked = LOCKED.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = UNLOCKED.wait_while(locked, |locked| locked.contains(device));
         waited.unwrap_or_else(PoisonError::into_inner).insert(device.to_owned());

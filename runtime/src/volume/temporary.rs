@@ -30,6 +30,7 @@ const MAX_TEMPLATES: usize = 16;
 /// The content of an empty file system. Writing it is much faster than running mkfs.ext4.
 struct FileSystemTemplate {
     size_bytes: u64,
+    has_journal: bool,
     /// Offsets and data. The rest is zero.
     parts: Vec<(u64, Vec<u8>)>,
 }
@@ -38,41 +39,47 @@ struct FileSystemTemplate {
 pub(crate) fn mount_temporary(folder: &Path, size_bytes: u64) -> io::Result<OwnedFd> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?);
-    file.set_len(size_bytes)?;
-    for (offset, data) in &FileSystemTemplate::cached(size_bytes)?.parts {
-        file.write_all_at(data, *offset)?;
-    }
+    write_empty(&file, size_bytes, false)?;
     let device = LoopDevice::of(&path_of(&file)?)?;
     let mut options = vec![FsOption::Text("source", &device.path)];
     options.extend(MOUNT_FLAGS.map(FsOption::Flag));
     create_detached("ext4", &options, MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID)
 }
 
+/// Makes an empty file a sparse one with an empty file system.
+pub(super) fn write_empty(file: &File, size_bytes: u64, has_journal: bool) -> io::Result<()> {
+    file.set_len(size_bytes)?;
+    let template = FileSystemTemplate::cached(size_bytes, has_journal)?;
+    template.parts.iter().try_for_each(|(offset, data)| file.write_all_at(data, *offset))
+}
+
 impl FileSystemTemplate {
-    fn cached(size_bytes: u64) -> io::Result<Arc<Self>> {
+    fn cached(size_bytes: u64, has_journal: bool) -> io::Result<Arc<Self>> {
         static TEMPLATES: Mutex<VecDeque<Arc<FileSystemTemplate>>> = Mutex::new(VecDeque::new());
         let mut templates = TEMPLATES.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(found) = templates.iter().find(|template| template.size_bytes == size_bytes) {
+        if let Some(found) = templates.iter().find(|one| one.size_bytes == size_bytes && one.has_journal == has_journal)
+        {
             return Ok(Arc::clone(found));
         }
-        let template = Arc::new(Self::format(size_bytes)?);
+        let template = Arc::new(Self::format(size_bytes, has_journal)?);
         templates.push_front(Arc::clone(&template));
         templates.truncate(MAX_TEMPLATES);
         Ok(template)
     }
 
-    fn format(size_bytes: u64) -> io::Result<Self> {
+    fn format(size_bytes: u64, has_journal: bool) -> io::Result<Self> {
         let file = File::from(memfd_create("ext4", MemfdFlags::CLOEXEC)?);
         file.set_len(size_bytes)?;
         let block = BLOCK_BYTES.to_string();
-        let sparse = "nodiscard,lazy_itable_init=1,num_backup_sb=0";
-        let arguments = ["-qF", "-m0", "-b", &block, "-I256", "-i8192", "-O", FEATURES, "-E", sparse];
+        let sparse = "nodiscard,lazy_itable_init=1,lazy_journal_init=1,num_backup_sb=0";
+        let features = if has_journal { format!("{FEATURES},has_journal") } else { FEATURES.to_owned() };
+        let arguments = ["-qF", "-m0", "-b", &block, "-I256", "-i8192", "-O", &features, "-E", sparse];
         programs::run("mkfs.ext4", &arguments, &path_of(&file)?, &file)?.require_success("mkfs.ext4")?;
         let mut parts = Vec::new();
         let mut end = 0;
         loop {
             let start = match seek(&file, SeekFrom::Data(end)) {
-                Err(Errno::NXIO) => return Ok(Self { size_bytes, parts }),
+                Err(Errno::NXIO) => return Ok(Self { size_bytes, has_journal, parts }),
                 found => found?,
             };
             end = seek(&file, SeekFrom::Hole(start))?;

@@ -14,9 +14,14 @@ const HOST_ATTRIBUTES: [&[u8]; 3] = [b"trusted.", b"security.selinux", b"btrfs."
 
 /// Creates the folder `to` as a copy of `from`. Leaves out devices and sockets, which would not work in a volume.
 pub(super) fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    copy_into(from, to)
+}
+
+/// As [`copy_tree`], for a folder `to` that exists and is empty.
+pub(super) fn copy_into(from: &Path, to: &Path) -> io::Result<()> {
     let mut first_names = BTreeMap::new();
     let mut folders = vec![(from.to_owned(), to.to_owned())];
-    fs::create_dir(to)?;
     while let Some((from, to)) = folders.pop() {
         let folder = fs::symlink_metadata(&from)?;
         for entry in fs::read_dir(&from)? {
@@ -36,8 +41,24 @@ pub(super) fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns everything below a folder, with relative paths. Folders come before their entries, and names are sorted.
+pub(super) fn list_tree(top: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
+    let mut all = Vec::new();
+    let mut folders = vec![PathBuf::new()];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(top.join(&folder))? {
+            let entry = entry?;
+            let (path, found) = (folder.join(entry.file_name()), entry.metadata()?);
+            folders.extend(found.is_dir().then(|| path.clone()));
+            all.push((path, found));
+        }
+    }
+    all.sort_by(|(one, _), (other, _)| one.cmp(other));
+    Ok(all)
+}
+
 /// `first_names` has the copies of files with several names, by device and inode of the original.
-fn copy_file(
+pub(super) fn copy_file(
     from: &Path,
     found: &Metadata,
     to: PathBuf,

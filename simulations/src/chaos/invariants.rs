@@ -270,6 +270,7 @@ impl Simulation {
                 self.invariants.record_start(fence, order, *app, resources);
                 self.check_place(number, node, *app);
                 self.check_only_writer(number, node, *digest);
+                self.check_return_to_layer(number, node, *app, *digest);
                 self.check_release_rules(number, *app, *digest);
             }
             OrderAction::Park => self.check_victim(number, order),

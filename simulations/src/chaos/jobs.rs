@@ -124,12 +124,7 @@ impl Simulation {
                 let name = names[self.jobs.random.below(names.len() as u64) as usize].to_owned();
                 self.request(
                     RequestTarget::Jobs,
-                    Request::SetStopped {
-                        tenant: "default".to_owned(),
-                        name,
-                        is_stopped: index < 9,
-                        image: Default::default(),
-                    },
+                    Request::SetStopped { tenant: "default".to_owned(), name, is_stopped: index < 9 },
                 );
             }
             _ => {}

@@ -106,6 +106,8 @@ pub enum SimulatedWorkload {
     Scaling,
     /// Volumes are moved and restored, secrets change, and the cluster is restored from old backups.
     Data,
+    /// Services write into their own layers, and are stopped, restarted and drained.
+    Files,
     /// Apps of many kinds serve requests and jobs, and scale with them.
     Traffic,
     /// Apps with priorities, metrics, volumes and calls compete for a small cluster, under all faults.
@@ -114,7 +116,7 @@ pub enum SimulatedWorkload {
     Jobs,
     /// Each seed runs `Scaling`, then `Data`.
     Both,
-    /// Each seed runs all five.
+    /// Each seed runs all six.
     All,
 }
 
@@ -206,7 +208,8 @@ pub fn run_seed(seed: u64, options: &ChaosOptions) -> SeedReport {
         SimulatedWorkload::All => run(SimulatedWorkload::Both)
             .followed_by(run(SimulatedWorkload::Traffic))
             .followed_by(run(SimulatedWorkload::Jobs))
-            .followed_by(run(SimulatedWorkload::Capacity)),
+            .followed_by(run(SimulatedWorkload::Capacity))
+            .followed_by(run(SimulatedWorkload::Files)),
         _ => simulation::Simulation::new(seed, options).run(),
     }
 }

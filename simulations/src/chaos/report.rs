@@ -84,7 +84,7 @@ impl ChaosReport {
             seeds: reports.len() as u64,
             injected_bug: options.injected_bug,
             nodes: match options.workload {
-                SimulatedWorkload::Data => SERVERS,
+                SimulatedWorkload::Data | SimulatedWorkload::Files => SERVERS,
                 SimulatedWorkload::Jobs => super::jobs::JOB_SERVERS,
                 SimulatedWorkload::Traffic | SimulatedWorkload::Capacity => MAX_SERVERS,
                 _ => options.nodes,

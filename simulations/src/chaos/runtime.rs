@@ -138,6 +138,7 @@ impl Simulation {
             agent::Effect::Forget { replica, attempt } => {
                 self.servers[index].runtime.ended.remove(&(replica, attempt));
             }
+            agent::Effect::DeleteFiles { replica } => self.delete_temporary_layer(index, replica),
             agent::Effect::UnknownContainer { .. } => self.counts.count("unknown containers found"),
             _ => {}
         }
@@ -172,6 +173,7 @@ impl Simulation {
             let failure = agent::input::LaunchFailure::Transient("its volume is missing or in use".to_owned());
             return self.schedule_runtime_event(index, 5, RuntimeEvent::NotMounted { attempt, failure });
         }
+        self.claim_layer(index, attempt.0, app, spec);
         let random = &mut self.runtime_random;
         let outcome = match random.below(1_000) {
             0..2 if trouble => LaunchOutcome::Impossible,

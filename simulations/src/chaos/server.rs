@@ -165,6 +165,9 @@ impl Simulation {
 
     pub(crate) fn start_agent(&mut self, index: ServerIndex) {
         let config = self.agent_config(index);
+        if self.servers[index].agent.is_none() {
+            self.lose_unheld_layers(index);
+        }
         let server = &mut self.servers[index];
         if server.agent.is_some() || !server.on || server.removed || server.node.is_none() {
             return;

@@ -69,7 +69,7 @@ impl Simulation {
     pub(crate) fn new(seed: u64, options: &ChaosOptions) -> Self {
         let drawn = |count| (0..count).map(|number| SimulatedServer::draw_capacity(seed, number)).collect();
         let capacities = match options.workload {
-            SimulatedWorkload::Data => drawn(SERVERS),
+            SimulatedWorkload::Data | SimulatedWorkload::Files => drawn(SERVERS),
             SimulatedWorkload::Jobs => drawn(JOB_SERVERS),
             SimulatedWorkload::Traffic => draw_capacities(seed),
             SimulatedWorkload::Capacity => [draw_small_cluster(seed), drawn(POOL_SERVERS)].concat(),
@@ -81,6 +81,10 @@ impl Simulation {
             simulation.options.fault_seconds /= 2;
             simulation.network.has_only_storms = true;
             simulation.set_pool_servers_aside();
+        }
+        if simulation.has_files() {
+            // Its volumes have the default size.
+            simulation.servers.iter_mut().for_each(|server| server.disk.extra_room = bellows_types::Bytes(1 << 40));
         }
         simulation.schedule_first_events();
         simulation
@@ -214,7 +218,11 @@ impl Simulation {
     }
 
     pub(crate) fn has_data(&self) -> bool {
-        self.options.workload == SimulatedWorkload::Data
+        self.options.workload == SimulatedWorkload::Data || self.has_files()
+    }
+
+    pub(crate) fn has_files(&self) -> bool {
+        self.options.workload == SimulatedWorkload::Files
     }
 
     pub(crate) fn has_jobs(&self) -> bool {

@@ -54,6 +54,15 @@ fn check_seeds(seeds: u64) {
 }
 
 #[test]
+fn no_stop_loses_what_a_replica_has_written_into_its_layer() {
+    let report = chaos::run(0..20, &ChaosOptions { workload: SimulatedWorkload::Files, ..ChaosOptions::default() });
+    assert!(report.holds(), "{report}");
+    for what in ["volumes created from a stopped replica", "stored layers taken over", "stored layers deleted"] {
+        assert!(report.counts.get(what).is_some_and(|count| *count >= 20), "{what}\n{report}");
+    }
+}
+
+#[test]
 fn a_returning_node_that_wins_with_outdated_data_is_found() {
     let report = run(0..20, InjectedBug::IgnoreGenerations);
     assert!(

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
-use crate::model::command::{AppDeclaration, Change, Outcome, Refusal};
+use crate::model::command::{AppDeclaration, Change, KeptFiles, Outcome, Refusal};
 use crate::model::permitted::ForbiddenOption;
 use crate::model::secrets::CertificateReading;
 use crate::model::volumes::{restore_command, volume_keys};
@@ -41,15 +41,18 @@ pub(super) fn apply(
         None => (BTreeSet::new(), fingerprint(&requested)),
     };
     let mut notices = Vec::new();
-    let declare = |AppRequest { mut spec, expected, default_memory, ports_without_protocol, image }| {
+    let mut kept_files = Vec::new();
+    let declare = |AppRequest { mut spec, expected, default_memory, ports_without_protocol, image, image_volumes }| {
         choose_protocols(&ctx.view, &mut spec, &ports_without_protocol);
+        let kept = super::image_volumes::complete(&ctx.view, &mut spec, &image.folders, image_volumes.as_ref());
+        kept_files.extend(kept.map_err(|refusal| refusal.of_app(&spec, count))?);
         let completed = complete(ctx, &mut spec, default_memory, unfit_secrets, &image);
         notices.push(completed.map_err(|refusal| refusal.of_app(&spec, count))?);
         certificates::check_routes(&ctx.view, &spec, readings).map_err(|refusal| refusal.of_app(&spec, count))?;
         Ok(declaration(&ctx.view, spec, expected))
     };
     let declarations = apps.into_iter().map(declare).collect::<Result<_, Refusal>>()?;
-    let mut admitted = release(ctx, declarations, removed, fingerprint)?;
+    let mut admitted = release(ctx, declarations, removed, fingerprint, kept_files)?;
     for (app, mut first) in admitted.apps.iter_mut().zip(notices) {
         let unchanged = ctx.view.model.app_named(&app.spec).filter(|_| !app.changed);
         first.extend(unchanged.and_then(App::stop_cause).map(|cause| cause.text));
@@ -75,11 +78,12 @@ pub(super) fn revise(
         Some(number) => history.iter().find(|old| old.number.0 == number).map(|old| *old.spec.clone()),
     };
     let name = &current.name;
-    let spec = spec.ok_or_else(|| {
+    let mut spec = spec.ok_or_else(|| {
         Refusal::NotFound(format!(
             "app {name} has no such earlier revision; `bellows history {name}` lists the kept ones"
         ))
     })?;
+    super::image_volumes::keep_in_rollback(&ctx.view, &mut spec)?;
     check_permitted(ctx, &spec)?;
     if let Some(key) = volume_keys(&spec).find(|key| !ctx.view.model.volumes.contains_key(key)) {
         return Err(Refusal::Conflict(format!(
@@ -91,7 +95,7 @@ pub(super) fn revise(
         return Err(Refusal::Conflict(problem));
     }
     let declared = declaration(&ctx.view, app.with_wanted(spec), Some(app.generation));
-    release(ctx, vec![declared], BTreeSet::new(), revise_fingerprint(&current.tenant, name, roll_back_to))
+    release(ctx, vec![declared], BTreeSet::new(), revise_fingerprint(&current.tenant, name, roll_back_to), Vec::new())
 }
 
 pub(super) fn revise_fingerprint(tenant: &str, name: &str, roll_back_to: Option<u32>) -> u64 {
@@ -131,8 +135,9 @@ fn complete(
         }
         spec.set_secret_version(&mount.name, newest.version);
     }
-    let mut notices = image_defaults::complete(&ctx.view, spec, image)?;
-    notices.extend(architectures::check(&ctx.view, spec)?);
+    image_defaults::follow_docker(spec, image);
+    super::upgrade::check_fields(ctx.view.model, spec)?;
+    let notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
     *spec = with_defaults(&ctx.view, std::mem::take(spec), default_memory);
     check_fields(spec)?;
     signals::check(&ctx.view, spec).map(|()| notices)
@@ -151,6 +156,7 @@ fn release(
     mut apps: Vec<AppDeclaration>,
     removed: BTreeSet<AppId>,
     fingerprint: u64,
+    kept_files: Vec<KeptFiles>,
 ) -> Result<AdmittedRequest, Refusal> {
     let (view, model) = (&ctx.view, ctx.view.model);
     let is_changed = |app: &AppDeclaration| {
@@ -183,7 +189,7 @@ fn release(
         app.notices.extend(projects::unchanged_sizes(view, &app.spec));
         app.notices.extend(signals::missing_reader(view, &app.spec));
     }
-    let new_volumes = provide_volumes(view, &mut admitted)?;
+    let new_volumes = provide_volumes(view, &mut admitted, &kept_files)?;
     model.check_apps(&apps, &new_volumes, &removed)?;
     let unchanged = match &apps[..] {
         [only] => model.app_named(&only.spec).map(|app| Outcome::App {
@@ -197,14 +203,23 @@ fn release(
     let pruned = removed.iter().filter_map(|id| model.apps.get(id)).cloned().collect();
     let action = match apps.is_empty() && removed.is_empty() {
         true => AdmittedAction::Answer(unchanged.unwrap_or(Outcome::Apps { changed: Vec::new() })),
-        false => AdmittedAction::Propose(vec![Change::ApplyApps { apps, new_volumes, removed, fingerprint }]),
+        false => {
+            let first = kept_files.into_iter().map(Change::KeepFiles);
+            AdmittedAction::Propose(
+                first.chain([Change::ApplyApps { apps, new_volumes, removed, fingerprint }]).collect(),
+            )
+        }
     };
     Ok(AdmittedRequest { apps: admitted, pruned, ..action.into() })
 }
 
 /// Returns the node of each new volume. Apps that share volumes get one node that suits them all.
-fn provide_volumes(view: &ClusterView<'_>, apps: &mut [AdmittedApp]) -> Result<BTreeMap<String, NodeId>, Refusal> {
-    let mut planner = VolumePlanner::new(*view);
+fn provide_volumes(
+    view: &ClusterView<'_>,
+    apps: &mut [AdmittedApp],
+    kept_files: &[KeptFiles],
+) -> Result<BTreeMap<String, NodeId>, Refusal> {
+    let mut planner = VolumePlanner::new(*view, kept_files.iter().flat_map(|kept| kept.volumes.clone()).collect());
     for group in volume_groups::of_changed(apps) {
         let specs: Vec<&AppSpec> = group.iter().map(|index| &apps[*index].spec).collect();
         let provided = planner.provide(&volume_groups::as_one_app(view, &specs));

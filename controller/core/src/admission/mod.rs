@@ -8,6 +8,8 @@ mod architectures;
 mod certificates;
 mod defaults;
 mod image_defaults;
+mod image_volumes;
+mod migrate;
 mod nodes_for_volumes;
 mod orphans;
 mod permissions;
@@ -26,7 +28,6 @@ mod volume_groups;
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
 use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
 
-pub use self::image_defaults::check_unsaved_files;
 use self::stranded_volumes::plan_stranded;
 use crate::autoscale::quota::memory_in_use;
 use crate::context::ClusterView;
@@ -123,9 +124,8 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
             Change::ScaleApp { tenant, name, replicas, expected }.into()
         }
         Request::OverrideScale(request) => Change::OverrideScale(request).into(),
-        Request::SetStopped { tenant, name, is_stopped: stop, image } => {
-            runs::set_stopped(ctx, &tenant, &name, stop, &image)?
-        }
+        Request::SetStopped { tenant, name, is_stopped } => runs::set_stopped(ctx, &tenant, &name, is_stopped)?,
+        Request::CompleteStoredApp { app, generation, folders } => migrate::complete(view, app, generation, &folders)?,
         Request::SetMetric(update) => Change::SetMetric(update).into(),
         Request::Remove { tenant, name, expected } => Change::RemoveApp { tenant, name, expected }.into(),
         Request::SetNodeState { node, state } => Change::SetNodeState { node: node_named(node)?, state }.into(),
@@ -188,6 +188,9 @@ fn check_changes(view: &ClusterView<'_>, action: &AdmittedAction) -> Result<(), 
         view.model.check_quotas(change, view.now, &|app| memory_in_use(view, app))?;
         match change {
             Change::StartOperation(start) => view.model.check_operation_start(start).map(drop),
+            Change::ScaleApp { tenant, name, replicas, .. } => {
+                image_volumes::check_count(view.model, tenant, name, *replicas)
+            }
             _ => Ok(()),
         }
     })

@@ -31,8 +31,9 @@ pub(super) struct VolumePlanner<'a> {
 }
 
 impl<'a> VolumePlanner<'a> {
-    pub(super) fn new(view: ClusterView<'a>) -> Self {
-        Self { view, promised: None, reserved: BTreeMap::new(), new_volumes: BTreeMap::new() }
+    /// `required` has the nodes of new volumes that get the files of a replica.
+    pub(super) fn new(view: ClusterView<'a>, required: BTreeMap<String, NodeId>) -> Self {
+        Self { view, promised: None, reserved: BTreeMap::new(), new_volumes: required }
     }
 
     pub(super) fn into_new_volumes(self) -> BTreeMap<String, NodeId> {
@@ -66,7 +67,8 @@ impl<'a> VolumePlanner<'a> {
         if new.is_empty() {
             return Ok(Vec::new());
         }
-        let node = match view.model.volume_node(spec) {
+        let required = new.iter().find_map(|key| self.new_volumes.get(key).copied());
+        let node = match view.model.volume_node(spec).or(required) {
             Some(home) => self.take_room(home, new_bytes).map(|()| home),
             None => self.choose(spec, new_bytes, |_| None).map_err(|problem| problem + &advice_on_pools(&view, spec)),
         };

@@ -106,6 +106,7 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
         | Request::Resume
         | Request::ChooseRange(_)
         | Request::RaiseFeatureLevel { .. }
+        | Request::CompleteStoredApp { .. }
         | Request::SetRegistry { .. }
         | Request::SetGroup { .. }
         | Request::UpdateAcmeSettings { .. }

@@ -80,17 +80,23 @@ fn earlier_name(view: &ClusterView<'_>, spec: &AppSpec, mentioned: &BTreeSet<App
 
 fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String> {
     let mut writable = before.volumes().iter().filter(|mount| !mount.read_only);
-    let mount = writable.find(|mount| spec.template.main.mounts.files.iter().any(|file| file.path == mount.path))?;
+    let has_files =
+        |spec: &AppSpec, path: &String| spec.template.main.mounts.files.iter().any(|file| file.path == *path);
+    // If it had these files before, its author has chosen the copy, by `:ro` or by several replicas.
+    let mount = writable.find(|mount| {
+        has_files(spec, &mount.path)
+            && !has_files(before, &mount.path)
+            && spec.volumes().iter().all(|kept| kept.path != mount.path)
+    })?;
     Some(format!(
         "{} has the data of volume {}, and would become a read-only copy of local files. Move those files away to keep the volume, or first apply the app without this mount",
         mount.path, mount.name
     ))
 }
 
-/// Returns a notice for each volume that an app of a project loses.
+/// Returns a notice for each volume that an app loses.
 pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
-    let known = view.model.app_named(spec).filter(|_| spec.template.project.is_some());
-    let before = known.into_iter().flat_map(|app| app.current.spec.volumes());
+    let before = view.model.app_named(spec).into_iter().flat_map(|app| app.current.spec.volumes());
     let dropped = before.filter(|old| spec.volumes().iter().all(|new| new.name != old.name));
     dropped
         .map(|old| format!("{} no longer has the data of volume {}; the volume is kept", old.path, old.name))

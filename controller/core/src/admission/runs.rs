@@ -10,7 +10,7 @@ use crate::model::command::{Change, Outcome, Refusal};
 use crate::model::runs::{RunChange, RunOutcome, RunResult, RunStep, RunTrigger};
 use crate::model::{App, Model, Revision};
 use crate::plan::runs::new_run;
-use crate::request::{ImageFacts, RunRequest};
+use crate::request::RunRequest;
 
 /// Uses the newest revision and waits for no dependency, so that an operator can repair what a release is waiting for.
 pub(super) fn start(ctx: &AdmissionContext<'_>, request: &RunRequest) -> Result<AdmittedRequest, Refusal> {
@@ -119,11 +119,7 @@ pub(super) fn set_stopped(
     tenant: &str,
     name: &str,
     is_stopped: bool,
-    image: &ImageFacts,
 ) -> Result<AdmittedRequest, Refusal> {
     let app = ctx.view.model.find_app(tenant, name)?;
-    if is_stopped {
-        super::check_unsaved_files(&ctx.view, app, image)?;
-    }
     Ok(Change::Run(Box::new(RunChange { subject: app.id, step: RunStep::SetStopped(is_stopped) })).into())
 }

@@ -68,7 +68,9 @@ pub(super) fn plan_stranded(
     };
 
     let size = size.max(own.size);
-    require_session(view, to).and_then(|()| VolumePlanner::new(*view).take_room(to, size)).map_err(refuse)?;
+    require_session(view, to)
+        .and_then(|()| VolumePlanner::new(*view, Default::default()).take_room(to, size))
+        .map_err(refuse)?;
     let next = VolumeRecord { id: own.id, node: to, size, ..VolumeRecord::default() };
     let start = transfer(view, TransferSource::Upload(upload), to, [(key.to_owned(), next)].into());
     // The warning would say that the old node is unreachable, which its removal has settled.
@@ -96,7 +98,7 @@ fn choose_successors(view: &ClusterView<'_>) -> Result<BTreeMap<NodeId, NodeId>,
     let namesakes = groups.iter().filter_map(|(removed, _)| Some(model.node_named(&view.node_name(*removed))?.id));
     let namesakes: BTreeSet<NodeId> = namesakes.collect();
 
-    let mut planner = VolumePlanner::new(*view);
+    let mut planner = VolumePlanner::new(*view, Default::default());
     let mut successors = BTreeMap::new();
     for (removed, group) in groups {
         let earlier = successor(view, removed);

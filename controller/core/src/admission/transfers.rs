@@ -33,7 +33,7 @@ pub fn plan_move(view: &ClusterView<'_>, key: &str, node: Option<NodeId>) -> Res
     moved.iter().try_for_each(|(key, record)| check_source(view, key, record))?;
     let bytes = moved.values().fold(Bytes(0), |sum, record| sum + record.size);
     let is_taken = |node| all.values().any(|record| record.node == node);
-    let mut planner = VolumePlanner::new(*view);
+    let mut planner = VolumePlanner::new(*view, Default::default());
     let to = match node {
         // The app is bound to that node already.
         Some(node) if is_taken(node) => {
@@ -74,9 +74,9 @@ pub(super) fn plan_restore(
         Some(home) if !view.is_connected(home) => {
             Err(format!("{} is silent, but not lost yet; retry in a few seconds", view.node_name(home)))
         }
-        Some(home) => {
-            require_session(view, home).and_then(|()| VolumePlanner::new(*view).take_room(home, size)).map(|()| home)
-        }
+        Some(home) => require_session(view, home)
+            .and_then(|()| VolumePlanner::new(*view, Default::default()).take_room(home, size))
+            .map(|()| home),
         None => choose_target(view, key, size, node, |_| None),
     };
     let to = to.map_err(refuse)?;
@@ -238,7 +238,7 @@ fn choose_target(
 ) -> Result<NodeId, String> {
     let specs: Vec<&AppSpec> = apps_around(view, key).into_iter().map(|app| &*app.current.spec).collect();
     let spec = &*as_one_app(view, &specs);
-    let mut planner = VolumePlanner::new(*view);
+    let mut planner = VolumePlanner::new(*view, Default::default());
     match requested {
         Some(node) => require_session(view, node).and_then(|()| planner.take_node(node, spec, bytes)).map(|()| node),
         None => planner.choose(spec, bytes, |node| veto(node).or_else(|| require_session(view, node).err())),
@@ -259,6 +259,7 @@ fn check_source(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Res
             format!("{problem}. If it is gone, run {}", restore_command(key))
         }
         Err(problem) => problem,
+        Ok(()) if view.may_write_files_of(key, record) => view.volume_problem(key).unwrap_or_default(),
         Ok(()) if !record.is_created() || view.recorded_file(key).is_none() => {
             let stuck = |error| {
                 format!(

@@ -2,6 +2,9 @@
 //!
 //! Until then, the log must have nothing that the previous release cannot read.
 
+use bellows_types::AppSpec;
+use bellows_types::app::mounts::OnNewImage;
+
 use super::AdmittedAction;
 use crate::context::ClusterView;
 use crate::model::command::{Change, Outcome, Refusal};
@@ -28,4 +31,13 @@ pub fn require_latest(model: &Model, what: &str) -> Result<(), Refusal> {
     Err(Refusal::Conflict(format!(
         "{what} needs version 0.5 on all servers; finish the upgrade, and remove `--feature-level` from the controllers"
     )))
+}
+
+pub(super) fn check_fields(model: &Model, spec: &AppSpec) -> Result<(), Refusal> {
+    let mounts = &spec.template.main.mounts;
+    let has_source = mounts.files.iter().any(|file| mounts.is_source_of_volume(file))
+        || mounts.volumes.iter().any(|volume| volume.on_new_image != OnNewImage::Keep);
+    let new =
+        [(!spec.disposable.is_empty(), "`disposable`"), (has_source, "a volume that follows a folder or an image")];
+    new.into_iter().filter(|(is_used, _)| *is_used).try_for_each(|(_, what)| require_latest(model, what))
 }

@@ -146,6 +146,7 @@ fn volumes_of_change(ctx: &LeaderContext<'_>, change: &Change, outcome: &Outcome
     let id = match (change, outcome) {
         (Change::Adopt { volumes, .. }, _) => return volumes.keys().cloned().collect(),
         (Change::ApplyApps { new_volumes, .. }, _) => return new_volumes.keys().cloned().collect(),
+        (Change::KeepFiles(kept), _) => return kept.volumes.keys().cloned().collect(),
         (Change::RecordVolume { key, .. } | Change::RemoveVolume { key }, _) => return vec![key.clone()],
         (Change::RemoveNode { node }, _) => return ctx.model.volumes_on(*node).cloned().collect(),
         (Change::AdvanceOperation(step), _) => step.id,

@@ -222,6 +222,7 @@ pub enum Change {
     },
     /// A controller below this level cannot read the entry, so it refuses the state folder.
     RaiseFeatureLevel(u32),
+    KeepFiles(KeptFiles),
     Retired(super::migrate::RetiredChange),
 }
 
@@ -235,6 +236,18 @@ impl Change {
             _ => Vec::new(),
         }
     }
+}
+
+/// Adds volumes that get the files of an app's replica when it stops. It replaces no replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptFiles {
+    pub app: AppId,
+    pub generation: Generation,
+    /// New specs for kept revisions. Empty if an `apply` follows that mounts the volumes.
+    #[serde(with = "crate::pairs")]
+    pub revisions: BTreeMap<RevisionNumber, AppDeclaration>,
+    /// The node of each volume.
+    pub volumes: BTreeMap<String, NodeId>,
 }
 
 /// Gives an app with a policy a number of replicas for a time.

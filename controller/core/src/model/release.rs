@@ -128,6 +128,12 @@ impl App {
             && (self.wanted > 0 || matches!(self.current.spec.scale, Scale::Auto(_)))
     }
 
+    /// Returns whether `next` only restarts a service that works and has a stored layer. Two replicas cannot share
+    /// that layer, so such a revision counts as proven and gets no test replica.
+    pub(super) fn restarts_in_layer(&self, next: &AppSpec) -> bool {
+        self.wanted <= 1 && self.last_good.as_ref().is_some_and(|good| good.spec.has_layer_of(next))
+    }
+
     /// Takes over what is known of an earlier revision that runs the same program.
     pub(super) fn inherit(&self, next: Revision) -> Revision {
         let works = |earlier: &Revision| {

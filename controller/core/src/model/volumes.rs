@@ -21,6 +21,9 @@ pub struct VolumeRecord {
     pub size: Bytes,
     /// An operator has adopted older data: the generation that its file has until the node has activated it.
     pub adopted_from: Option<VolumeGeneration>,
+    /// Its file is created when its app's replica has stopped, with that replica's files.
+    #[serde(default)]
+    pub awaits_replica: bool,
 }
 
 /// The last backup that had the cluster and all its volumes.
@@ -50,6 +53,11 @@ impl VolumeFile {
 impl VolumeRecord {
     pub fn is_created(&self) -> bool {
         self.size > Bytes(0)
+    }
+
+    /// Returns whether its data is still in the writable layer of a replica.
+    pub fn is_in_replica(&self) -> bool {
+        self.awaits_replica && !self.is_created()
     }
 
     pub fn label(&self, key: &str) -> VolumeLabel {

@@ -8,6 +8,7 @@ use crate::capacity::ledger::available_to;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
 use crate::model::command::NodeState;
+use crate::plan::layers::NODE_WITH_FILES;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashBackoff;
 use crate::state::classes::EquivalenceClass;
@@ -79,11 +80,10 @@ fn unable(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Option<Filter
         return Some(Filter::Architecture(status.facts.architecture));
     }
     let unmet = |constraint: &Constraint| !constraint.is_met(view.label(node, &constraint.label));
-    spec.constraints
-        .iter()
-        .position(unmet)
-        .map(Filter::Constraint)
-        .or(status.facts.is_disk_full.then_some(Filter::DiskFull))
+    let filter = |at: usize| {
+        if spec.constraints[at].label == NODE_WITH_FILES { Filter::NoFiles } else { Filter::Constraint(at) }
+    };
+    spec.constraints.iter().position(unmet).map(filter).or(status.facts.is_disk_full.then_some(Filter::DiskFull))
 }
 
 /// Returns the first filter that rejects a node.

@@ -121,10 +121,12 @@ pub fn placed_resources(view: &ClusterView<'_>, app: AppId, revision: &Revision)
     spec.resources().with_memory_of_at_least(measured.unwrap_or_default())
 }
 
-/// Returns the revision's spec with [`placed_resources`].
+/// Returns the revision's spec with [`placed_resources`], for the node that has its files if there is one.
 pub fn placed_spec<'r>(view: &ClusterView<'_>, app: AppId, revision: &'r Revision) -> Cow<'r, AppSpec> {
     let (spec, resources) = (revision.spec.as_ref(), placed_resources(view, app, revision));
-    if resources == spec.resources() { Cow::Borrowed(spec) } else { Cow::Owned(spec.clone().with_resources(resources)) }
+    let is_as_declared = resources == spec.resources();
+    let sized = if is_as_declared { Cow::Borrowed(spec) } else { Cow::Owned(spec.clone().with_resources(resources)) };
+    crate::plan::layers::with_files(view, app, revision, sized)
 }
 
 /// Returns what is set aside for a start in the background whose need is not known: up to its limit, as far as the node has room.

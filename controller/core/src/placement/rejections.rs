@@ -144,6 +144,7 @@ impl RejectedNodes {
         let requested = spec.resources();
         let label = spec.spread.as_ref().map_or("", |spread| &spread.by);
         match filter {
+            Filter::NoFiles => "without the files of its last replica".to_owned(),
             Filter::NoVolume => "without the app's volumes".to_owned(),
             Filter::Architecture(architecture) => {
                 format!("with the architecture {architecture}, which image {} lacks", spec.template.main.image)
@@ -177,6 +178,7 @@ impl RejectedNodes {
         let first = self.named.first().map(|node| view.node_name(*node)).unwrap_or_default();
         let others = if self.count > 1 { ", and the same for the others" } else { "" };
         match filter {
+            Filter::NoFiles => "to start without those files, `bellows cordon` their node".to_owned(),
             Filter::NoVolume => "`bellows volume move` moves them while their node runs".to_owned(),
             Filter::Architecture(architecture) => format!(
                 "provide the image for linux/{architecture} too, and run `bellows apply` with `--pull` or `--build`; or add an {} node",
@@ -257,6 +259,7 @@ fn constraint_remedy(constraint: &Constraint) -> String {
 
 fn short_remedy(filter: Filter, is_memory_measured: bool) -> &'static str {
     match filter {
+        Filter::NoFiles => "Stop other replicas on the node that has the service's files",
         Filter::NoVolume => "Check the node that `bellows volume ls` shows",
         Filter::Architecture(_) => "Provide the image for that architecture too, or add a node of the image's",
         Filter::OutdatedAgent => "Upgrade the agents",

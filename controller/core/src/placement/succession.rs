@@ -39,6 +39,8 @@ enum Obstacle {
     Constraints,
     DiskFull,
     NoRoom,
+    /// The node could not save the old replica's files. The text completes a sentence about the node.
+    UnsavedFiles(String),
 }
 
 fn find_obstacle(view: &ClusterView<'_>, app: AppId) -> Option<(NodeId, Obstacle)> {
@@ -48,8 +50,22 @@ fn find_obstacle(view: &ClusterView<'_>, app: AppId) -> Option<(NodeId, Obstacle
         Some(Filter::Constraint(_)) => Some((home, Obstacle::Constraints)),
         Some(Filter::Architecture(architecture)) => Some((home, Obstacle::Architecture(architecture))),
         Some(Filter::DiskFull) => Some((home, Obstacle::DiskFull)),
-        _ => (!can_grow_to(view, app, home, spec.resources())).then_some((home, Obstacle::NoRoom)),
+        _ if !can_grow_to(view, app, home, spec.resources()) => Some((home, Obstacle::NoRoom)),
+        _ => cannot_save_files(view, home, spec).map(|problem| (home, Obstacle::UnsavedFiles(problem))),
     }
+}
+
+fn cannot_save_files(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Option<String> {
+    let unsaved = view.model.volumes_of(spec).filter(|(_, record)| record.is_in_replica());
+    let needed = unsaved.map(|(key, _)| view.wanted_size(key)).reduce(|sum, size| sum + size)?;
+    let disk = view.state.volumes.disk(node)?;
+    if view.has_outdated_agent(node) {
+        return Some("has an outdated agent, which would delete the replica's files. Upgrade it".to_owned());
+    }
+    let no_room = || format!("has no space for a volume of {needed} with the replica's files. Free space there");
+    let unable =
+        disk.problem.as_ref().map(|problem| format!("cannot create a volume for the replica's files: {problem}"));
+    unable.or_else(|| (disk.room < needed).then(no_room))
 }
 
 /// Returns whether the old replica must go on serving, because the newest revision could not start in its place.
@@ -71,6 +87,12 @@ pub fn obstacle(view: &ClusterView<'_>, app: AppId) -> Option<String> {
             )
         }
         Obstacle::DiskFull => "has a full disk. Free space there".to_owned(),
+        Obstacle::UnsavedFiles(problem) => {
+            return Some(format!(
+                "revision {} waits, and the old replica keeps running: {name} {problem}",
+                newest.number
+            ));
+        }
         Obstacle::NoRoom => {
             let Resources { cpu, memory } = newest.spec.resources();
             format!(

@@ -112,6 +112,7 @@ pub fn blocks_starts(view: &ClusterView<'_>, declared: &App) -> bool {
     declared.is_serving_revision_waiting()
         || (is_returning && !declared.is_on_trial())
         || (declared.recreates() && may_run_other_revision(view, declared))
+        || super::layers::awaits_files(view, declared, declared.serving())
 }
 
 fn may_run_other_revision(view: &ClusterView<'_>, declared: &App) -> bool {

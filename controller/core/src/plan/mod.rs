@@ -12,6 +12,7 @@ pub mod eviction;
 pub mod failures;
 mod jobs;
 pub mod kill;
+pub mod layers;
 pub mod orders;
 pub mod prefetch;
 pub mod rebalance;

@@ -51,14 +51,19 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
     if placed < count && reason != StartReason::Standby && ctx.state.bookings.has_app(app) {
         placed += start_booked(ctx, StartBatch { count: count - placed, ..batch });
     }
-    if placed == 0 && reason != StartReason::Standby {
-        placed = start_successor(ctx, StartBatch { spec: &revision.spec, count: 1, ..batch });
+    if placed > 0 {
+        return placed;
+    }
+    let as_declared =
+        &*super::layers::with_files(&ctx.view(), app, revision, std::borrow::Cow::Borrowed(&revision.spec));
+    if reason != StartReason::Standby {
+        placed = start_successor(ctx, StartBatch { spec: as_declared, count: 1, ..batch });
     }
     if placed > 0 || !may_overcommit(&ctx.view(), app, reason) {
         return placed;
     }
     let Some(filter) = UnusedMemoryFilter::for_overcommit(&ctx.view(), app, revision) else { return 0 };
-    start_batch(ctx, StartBatch { spec: &revision.spec, unused_memory: Some(filter), count: 1, ..batch })
+    start_batch(ctx, StartBatch { spec: as_declared, unused_memory: Some(filter), count: 1, ..batch })
 }
 
 /// Starts a replica by what its app declares, if only measured memory keeps it out, and waiting would not help.

@@ -9,6 +9,7 @@
 //! there is nothing to protect.
 
 use super::eviction::evict_for_trial;
+use super::layers::awaits_files;
 use super::retire::{drain_deadline, retire};
 use super::start::{report_unplaced, start_replicas};
 use super::victims::victims;
@@ -39,6 +40,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     note_pause(ctx, declared);
     let wanted = ctx.view().wanted_trials(declared);
     let has_exited = super::docker::unrecorded_exit(&ctx.view(), declared).is_some();
+    let awaits_files = wanted > 0 && awaits_files(&ctx.view(), declared, &declared.current);
     // A node that did not report to this leader yet may run the trial.
     let unknown_nodes = ctx.view().may_miss_replicas();
     let Some(status) = ctx.state.apps.get_mut(&app) else {
@@ -49,7 +51,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
     let has_room = status.trial.replaces_one;
     // Missing good replicas come first, except in the room that was made for the trial.
     let good_missing = status.unplaced.as_ref().is_some_and(|unplaced| !unplaced.trial);
-    if running + waiting < wanted && !good_missing && !unknown_nodes && !has_exited {
+    if running + waiting < wanted && !good_missing && !unknown_nodes && !has_exited && !awaits_files {
         let missing = wanted - running - waiting;
         let placed = start_replicas(ctx, app, missing, StartReason::Trial);
         report_unplaced(ctx, app, missing - placed, StartReason::Trial);
@@ -57,7 +59,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>, app: AppId) {
             return_room(ctx, app);
         }
     }
-    if running == 0 && good_missing {
+    if running == 0 && good_missing && !awaits_files {
         let is_started = has_room && running + waiting < wanted && start_replicas(ctx, app, 1, StartReason::Trial) > 0;
         if !is_started {
             return_room(ctx, app);
@@ -79,7 +81,8 @@ pub fn plan_despite_missing(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(missing) = status.unplaced.as_ref().filter(|unplaced| !unplaced.trial) else { return };
     let is_waiting = view.wanted_trials(declared) > 0
         && status.counts.trial == 0
-        && !status.trial.backoff.delay.is_pending(view.now);
+        && !status.trial.backoff.delay.is_pending(view.now)
+        && !awaits_files(&view, declared, &declared.current);
     let is_room_coming = view.state.bookings.replicas_of(app) > 0 || view.may_miss_replicas();
     let is_due = is_waiting && !is_room_coming && view.now >= missing.since + WAIT_FOR_MISSING;
     if is_due && start_replicas(ctx, app, 1, StartReason::Trial) == 0 {

@@ -39,7 +39,8 @@ fn plan(ctx: &mut LeaderContext<'_>, key: String) {
     if let Some(step) = steps.into_iter().find(is_due).filter(|_| work.running.is_none()) {
         match step.clone() {
             VolumeStep::Call { node, label, action } => {
-                work.running = Some((ctx.start_task(Task::Volume { node, label, action }), step));
+                let files_of = ctx.view().files_for(&key).filter(|_| matches!(action, VolumeAction::Create { .. }));
+                work.running = Some((ctx.start_task(Task::Volume { node, label, action, files_of }), step));
             }
             VolumeStep::Propose(change) => {
                 ctx.propose(change);
@@ -120,7 +121,9 @@ fn settle_deletions(ctx: &mut LeaderContext<'_>, key: &str) {
 /// Returns whether a step waits for something that does not concern the volume itself, such as the end of a replica.
 fn has_unsettled_files(view: &ClusterView<'_>, key: &str) -> bool {
     let volumes = &view.state.volumes;
-    volumes.deletions_of(key).any(|(file, _)| volumes.is_being_deleted(file))
+    let awaits_stop = view.model.volumes.get(key).is_some_and(|record| view.may_write_files_of(key, record));
+    awaits_stop
+        || volumes.deletions_of(key).any(|(file, _)| volumes.is_being_deleted(file))
         || volumes.files(key).any(|(node, file)| view.is_connected(node) && is_superseded(view, file))
 }
 
@@ -180,7 +183,7 @@ fn step_for_record(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> 
     match file.map(|file| file.size) {
         Some(actual) if actual > record.size => propose(record.node, actual),
         _ if size <= record.size => None,
-        None if !record.is_created() => call(VolumeAction::Create { size }),
+        None if !record.is_created() && !view.may_write_files_of(key, record) => call(VolumeAction::Create { size }),
         None => None,
         Some(_) => call(VolumeAction::Grow { size }),
     }

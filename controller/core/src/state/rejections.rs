@@ -13,6 +13,8 @@ use crate::ids::NodeId;
 pub enum Filter {
     /// The app's volumes are on another node.
     NoVolume,
+    /// The service follows Docker, and its files are on another node.
+    NoFiles,
     Cordoned,
     Draining,
     NotUp,

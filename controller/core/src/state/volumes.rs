@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::volume::{HeldVolume, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport};
-use bellows_types::{AppId, Bytes, NodeId, Timestamp, VolumeGeneration};
+use bellows_types::volume::{HeldVolume, StoredLayer, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport};
+use bellows_types::{AppId, Bytes, NodeId, SpecDigest, Timestamp, VolumeGeneration};
 use serde::Serialize;
 
 use crate::model::command::Change;
@@ -16,6 +16,10 @@ pub struct VolumeStatus {
     disks: BTreeMap<NodeId, VolumeReport>,
     /// The nodes with a file of each key, and the positions of these files in their reports.
     holders: BTreeMap<String, BTreeMap<NodeId, Vec<usize>>>,
+    /// The stored layers in these reports, with their nodes.
+    layers: BTreeSet<(StoredLayer, NodeId)>,
+    /// When unneeded layers are next looked for.
+    pub layer_sweep_due: Timestamp,
     /// The apps and runs that may mount each key. No set is empty.
     pub users: BTreeMap<String, BTreeSet<AppId>>,
     /// Keys to plan in this step.
@@ -85,9 +89,22 @@ impl VolumeStatus {
         self.active_files(key).find(|(at, _)| *at == node).map(|(_, file)| file)
     }
 
+    pub fn all_layers(&self) -> impl Iterator<Item = (StoredLayer, NodeId)> {
+        self.layers.iter().copied()
+    }
+
+    pub fn layers_of(&self, app: AppId) -> impl Iterator<Item = (StoredLayer, NodeId)> {
+        let first = (StoredLayer { app, digest: SpecDigest([0; 32]) }, NodeId(0));
+        self.layers.range(first..).copied().take_while(move |(layer, _)| layer.app == app)
+    }
+
     /// Replaces or drops a node's report. Returns the keys whose files have changed in more than their usage.
     pub fn set_report(&mut self, node: NodeId, report: Option<VolumeReport>) -> BTreeSet<String> {
-        let before = self.disks.remove(&node).unwrap_or_default().files;
+        let VolumeReport { files: before, layers, .. } = self.disks.remove(&node).unwrap_or_default();
+        for layer in layers {
+            self.layers.remove(&(layer, node));
+        }
+        self.layers.extend(report.iter().flat_map(|report| &report.layers).map(|layer| (*layer, node)));
         for file in &before {
             let holders = self.holders.entry(file.label.key.clone()).or_default();
             holders.remove(&node);

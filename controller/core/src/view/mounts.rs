@@ -75,8 +75,10 @@ impl View<'_> {
         if cluster.is_paused(app) {
             return self.volume_reason(app).map(|reason| reason.text);
         }
-        let is_small =
-            |key: &String| self.model().volumes.get(key).is_some_and(|record| record.size < cluster.wanted_size(key));
+        let is_small = |key: &String| {
+            let record = self.model().volumes.get(key).filter(|record| !cluster.may_write_files_of(key, record));
+            record.is_some_and(|record| record.size < cluster.wanted_size(key))
+        };
         let key = volume_keys(&app.current.spec).find(is_small)?;
         Some(cluster.volume_problem(&key).unwrap_or_else(|| format!("volume {key} does not have its size yet")))
     }

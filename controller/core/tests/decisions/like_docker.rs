@@ -1,9 +1,9 @@
-//! Services that follow Docker, volumes for an image's `VOLUME`, and stopped apps.
+//! Services that follow Docker, and stopped apps.
 
 use std::collections::BTreeMap;
 
 use bellows_core::Config;
-use bellows_core::input::{AppRequest, DataFolder, ExitStatus, ImageFacts, Request};
+use bellows_core::input::{AppRequest, ExitStatus, ImageFacts, Request};
 use bellows_core::model::command::{Outcome, Refusal};
 use bellows_core::view::settled::Settled;
 use bellows_types::Bytes;
@@ -37,12 +37,7 @@ fn deploy(cluster: &mut TestCluster, request: Request) {
 }
 
 fn set_stopped(name: &str, is_stopped: bool) -> Request {
-    Request::SetStopped {
-        tenant: "default".to_owned(),
-        name: name.to_owned(),
-        is_stopped,
-        image: ImageFacts::default(),
-    }
+    Request::SetStopped { tenant: "default".to_owned(), name: name.to_owned(), is_stopped }
 }
 
 fn running(cluster: &TestCluster, name: &str) -> usize {
@@ -65,20 +60,6 @@ fn report(cluster: &mut TestCluster, node: NodeId, name: &str, ports: &[u16], he
     replica.report.docker = Some(Box::new(DockerState { ports: ports.to_vec(), health }));
     replica.reported = false;
     cluster.run(A_WHILE);
-}
-
-/// The image has a health check, and keeps data in /data.
-fn with_image(spec: AppSpec, is_empty: bool) -> Request {
-    let path = "/data".to_owned();
-    let volume = VolumeMount { name: "db--data".to_owned(), path: path.clone(), ..VolumeMount::default() };
-    let folders = vec![DataFolder { path, volume: Some((volume, Bytes(1 << 30))), is_empty }];
-    let image = ImageFacts { check: vec!["ping".to_owned()], folders, ..ImageFacts::default() };
-    let apps = vec![AppRequest { image, ..spec.into() }];
-    Request::Apply { apps, unfit_secrets: Default::default(), certificates: Default::default(), prune_except: None }
-}
-
-fn stored(cluster: &TestCluster, name: &str) -> AppSpec {
-    *cluster.core.model().apps[&cluster.app(name)].current.spec.clone()
 }
 
 #[test]
@@ -198,46 +179,16 @@ fn a_port_is_refused_until_it_has_been_open_and_a_successor_must_open_it() {
 }
 
 #[test]
-fn a_deployed_service_gets_its_volume_only_if_it_loses_no_files() {
+fn a_service_gets_the_check_of_its_image() {
     let (mut cluster, _) = cluster();
-    deploy(&mut cluster, apply(app("db", 1)));
-    let before = stored(&cluster, "db");
-    let refused = cluster.request(with_image(service("db"), false));
-    let advice = "`bellows volume fill db--data db:/data`";
-    assert!(
-        matches!(&refused, Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains(advice)),
-        "{refused:?}"
-    );
-    assert_eq!(stored(&cluster, "db"), before);
-
-    let Request::Apply { mut apps, .. } = with_image(service("db"), false) else { panic!("it applies") };
-    let stop = Request::SetStopped {
-        tenant: "default".to_owned(),
-        name: "db".to_owned(),
-        is_stopped: true,
-        image: apps.remove(0).image,
-    };
-    assert!(
-        matches!(cluster.request(stop), Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains("this would delete"))
-    );
-
-    let mut named = service("db");
-    named.add_volume(
-        VolumeMount { name: "own".to_owned(), path: "/data".to_owned(), ..VolumeMount::default() },
-        Bytes(1 << 30),
-    );
-    let refused = cluster.request(with_image(named, false));
-    assert!(
-        matches!(&refused, Some(Outcome::Refused(Refusal::Conflict(text))) if text.contains("fill own db:/data")),
-        "{refused:?}"
-    );
-
-    cluster.accept(with_image(changed(service("db")), true));
-    let after = stored(&cluster, "db");
-    assert_eq!(after.volumes()[0].path, "/data");
-    assert_eq!(after.template.main.health.readiness.expect("the image's check").initial_delay, Millis(30_000));
-    let again = cluster.request(with_image(changed(service("db")), false));
-    assert!(matches!(again, Some(Outcome::App { changed: false, .. })), "{again:?}");
+    let mut request = apply(service("db"));
+    if let Request::Apply { apps, .. } = &mut request {
+        let image = ImageFacts { check: vec!["ping".to_owned()], ..ImageFacts::default() };
+        apps[0] = AppRequest { image, ..apps[0].clone() };
+    }
+    cluster.accept(request);
+    let health = &cluster.core.model().apps[&cluster.app("db")].current.spec.template.main.health;
+    assert_eq!(health.readiness.as_ref().expect("the image's check").initial_delay, Millis(30_000));
 }
 
 #[test]

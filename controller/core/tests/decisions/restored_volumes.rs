@@ -49,7 +49,7 @@ pub fn set_file(cluster: &mut TestCluster, node: NodeId, generation: Option<Volu
 }
 
 pub fn report_files(cluster: &mut TestCluster, node: NodeId, files: Vec<HeldVolume>) {
-    let report = VolumeReport { files, room: Bytes(1 << 30), problem: None };
+    let report = VolumeReport { files, room: Bytes(1 << 30), ..VolumeReport::default() };
     let agent = cluster.agents.get_mut(&node).expect("it joined");
     agent.facts.volumes = report.clone();
     if let Some(session) = agent.session {

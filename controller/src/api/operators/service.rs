@@ -366,8 +366,8 @@ impl Operator for OperatorService {
     }
 
     async fn set_secret(&self, request: Request<proto::SetSecretRequest>) -> GrpcAnswer<proto::Secret> {
-        let (by, proto::SetSecretRequest { tenant, name, value, keep_files_of }) = ApiCall::split(request)?;
-        self.0.set_secret(&by, by.key("secret", tenant, &name)?, value, keep_files_of).await.map(Response::new)
+        let (by, proto::SetSecretRequest { tenant, name, value, .. }) = ApiCall::split(request)?;
+        self.0.set_secret(&by, by.key("secret", tenant, &name)?, value).await.map(Response::new)
     }
 
     async fn list_secrets(&self, request: Request<proto::TenantRequest>) -> GrpcAnswer<proto::ListSecretsResponse> {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bellows_core::input::NodePorts;
 use bellows_core::model::MemoryPeak;
-use bellows_core::model::command::{Change, Command, Decision, NodeState, Outcome, Refusal};
+use bellows_core::model::command::{AppDeclaration, Change, Command, Decision, KeptFiles, NodeState, Outcome, Refusal};
 use bellows_core::model::rollout::RolloutPhase;
 use bellows_core::model::{
     App, CountRecord, IdempotentReply, ImageRecord, Model, Node, RegistrySettings, RemovedNode, Revision, SealedSecret,
@@ -73,6 +73,15 @@ fn expected() -> impl Strategy<Value = Option<Generation>> {
     of(any::<u64>().prop_map(Generation))
 }
 
+fn kept_files() -> impl Strategy<Value = Change> {
+    let declaration = (spec(), digest()).prop_map(|(spec, digest)| AppDeclaration { spec, digest, expected: None });
+    let revisions = btree_map(any::<u32>().prop_map(RevisionNumber), declaration, 0..2);
+    let volumes = btree_map(word(), any::<u32>().prop_map(NodeId), 0..3);
+    (any::<(u32, u64)>(), revisions, volumes).prop_map(|((app, generation), revisions, volumes)| {
+        Change::KeepFiles(KeptFiles { app: AppId(app), generation: Generation(generation), revisions, volumes })
+    })
+}
+
 fn change() -> impl Strategy<Value = Change> {
     let decision =
         (any::<(u32, u64)>(), reason()).prop_map(|((replicas, at), why)| Decision { replicas, at: Timestamp(at), why });
@@ -80,6 +89,7 @@ fn change() -> impl Strategy<Value = Change> {
     prop_oneof![
         scaling::change().boxed(),
         runs::change().boxed(),
+        kept_files().boxed(),
         (text(), any::<u64>()).prop_map(|(cluster, incarnation)| Change::FoundCluster {
             cluster,
             incarnation,

@@ -40,6 +40,7 @@ pub(super) fn volume() -> impl Strategy<Value = VolumeRecord> {
             node,
             size: Bytes(size),
             adopted_from,
+            awaits_replica: size % 2 == 1,
         },
     )
 }

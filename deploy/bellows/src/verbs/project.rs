@@ -25,7 +25,7 @@ const MAX_PARALLEL_REQUESTS: usize = 16;
 
 #[derive(Subcommand, Debug)]
 pub enum ProjectCommand {
-    /// Stop all apps, each before those that it depends on; files outside of volumes are lost
+    /// Stop all apps, each before those that it depends on; services that follow Docker keep their files
     #[command(after_help = "Example:\n  bellows project stop shop\n\nJSON: {project, apps}")]
     Stop {
         #[command(flatten)]

@@ -48,6 +48,8 @@ enum WorkloadName {
     Scaling,
     /// Move and restore volumes, change secrets and restore old cluster backups on 8 nodes
     Data,
+    /// Stop, restart and drain services that write into their own layers, on 8 nodes
+    Files,
     /// Send requests and jobs to apps of many kinds that scale on up to 6 nodes
     Traffic,
     /// Let apps with priorities, calls, metrics, volumes, quotas and pools compete for too few nodes
@@ -56,7 +58,7 @@ enum WorkloadName {
     Jobs,
     /// Run scaling and data for each seed
     Both,
-    /// Run all five for each seed
+    /// Run all six for each seed
     All,
 }
 
@@ -72,6 +74,7 @@ pub fn run(arguments: ChaosArgs, globals: &Globals) -> Result<(), Failure> {
     let workload = match workload {
         WorkloadName::Scaling => SimulatedWorkload::Scaling,
         WorkloadName::Data => SimulatedWorkload::Data,
+        WorkloadName::Files => SimulatedWorkload::Files,
         WorkloadName::Traffic => SimulatedWorkload::Traffic,
         WorkloadName::Capacity => SimulatedWorkload::Capacity,
         WorkloadName::Jobs => SimulatedWorkload::Jobs,

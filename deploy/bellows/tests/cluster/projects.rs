@@ -122,6 +122,10 @@ fn a_service_reaches_itself_by_name_gets_its_stop_signal_and_keeps_its_volume() 
     assert_eq!(shell(cli, "shop-db", "cat /files/signal"), "quit\n");
 
     fs::create_dir_all(folder.path().join("files/new")).expect("writable");
+    fs::write(folder.path().join("compose.yaml"), compose.replace(":/files'", ":/files:ro'")).expect("writable");
     cli.fails(&apply, "would become a read-only copy");
+    fs::write(folder.path().join("compose.yaml"), compose).expect("writable");
+    cli.json(&apply);
+    assert_eq!(shell(cli, "shop-db", "ls /files"), "new\nsignal\n");
     cluster.end();
 }

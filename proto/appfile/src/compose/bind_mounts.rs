@@ -34,7 +34,20 @@ pub enum BindTranslation {
     Volume {
         /// As if the top-level `volumes` declared it.
         key: String,
+        files: VolumeFiles,
     },
+}
+
+/// How the files of a source get into its volume.
+pub enum VolumeFiles {
+    /// The source is empty.
+    None,
+    /// As part of the app.
+    Copy { bytes: usize },
+    /// The built image has them.
+    InImage,
+    /// They are added to the image first.
+    ImageLayer,
 }
 
 pub fn classify(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -> ComposeResult<BindTranslation> {
@@ -65,17 +78,23 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
     let working_folder = &draft.project.options.working_folder;
     let context = context_folder(&draft.app, working_folder).filter(|_| draft.added_layers == 0);
     let is_in_image = || is_copied_to(&draft.app, working_folder, source, target);
+    let is_writable = !is_set(mount, "read_only")?;
+    let key = volume_key(draft, mount, source)?;
+    let is_kept = source.is_dir() && is_kept_in_volume(draft, source, &key);
+    let volume_or = |files, other| if is_kept { BindTranslation::Volume { key: key.clone(), files } } else { other };
     // Such a mount only saves a build during development.
     if context.as_deref() == Some(source) && is_in_image() {
-        return match has_database(source) && !is_set(mount, "read_only")? {
+        return match has_database(source) && is_writable {
             true => mount.refuse(format!("{shown} has a database file, and changes to it cannot be kept; move the database to a named volume, or remove this mount")),
-            false => Ok(BindTranslation::LeftOut(IN_IMAGE)),
+            false => Ok(volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE))),
         };
     }
+    // A database must not be overwritten by a later state of its source, and large data belongs into no image.
     let fill = fill_advice(draft, source);
-    if !is_set(mount, "read_only")? && (is_data(source, target) || has_database(source)) {
-        return mount
-            .refuse(format!("{shown} has data, and changes to it cannot be kept; add `:ro` for a copy, or {fill}"));
+    let is_data = is_writable && is_data(source, target);
+    let has_data = format!("{shown} has data, and changes to it cannot be kept; add `:ro` for a copy, or {fill}");
+    if (is_data && !is_kept) || (is_writable && has_database(source)) {
+        return mount.refuse(has_data);
     }
     let remedy = format!("mount single files, COPY it in a `build`, or {fill}");
     if has_secrets(draft, source) {
@@ -83,7 +102,10 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         return mount.refuse(format!("{shown} {obstacle}; {remedy}"));
     }
     let obstacle = match file_sources::read(source, target, false).map(|copy| size(&copy)) {
-        Ok(bytes) if draft.copied_bytes + bytes <= MAX_BYTES => return Ok(BindTranslation::Copy { bytes }),
+        Ok(bytes) if draft.copied_bytes + bytes <= MAX_BYTES => {
+            return Ok(volume_or(VolumeFiles::Copy { bytes }, BindTranslation::Copy { bytes }));
+        }
+        _ if is_data => return mount.refuse(has_data),
         Ok(_) | Err(FileSourceError::TooLarge | FileSourceError::TooManyEntries) => {
             "exceeds the 250 KiB that are copied into an app"
         }
@@ -93,15 +115,44 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         && is_in_image()
         && !is_ignored(draft, &context, source)?
     {
-        return Ok(BindTranslation::LeftOut(IN_IMAGE));
+        return Ok(volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE)));
     }
-    if can_add_layer(draft, source, target) {
-        return match is_set(mount, "read_only")? || (source.is_file() && has_ending(source, INPUT_ENDINGS)) {
-            true => Ok(BindTranslation::ImageLayer),
+    // A volume gets its files from the image itself, so another mount cannot hide them.
+    if can_add_layer(draft, source, target) && (is_kept || !is_below_mount(draft, target)) {
+        return match is_kept || !is_writable || (source.is_file() && has_ending(source, INPUT_ENDINGS)) {
+            true => Ok(volume_or(VolumeFiles::ImageLayer, BindTranslation::ImageLayer)),
             false => mount.refuse(format!("{shown} {obstacle}; add `:ro` to have it built into the image, or {fill}")),
         };
     }
     mount.refuse(format!("{shown} {obstacle}; {remedy}"))
+}
+
+fn is_below_mount(draft: &AppDraft<'_>, target: &str) -> bool {
+    let mut others = draft.service.items_at("volumes").iter().filter_map(|mount| mount.scalar_at("target"));
+    others.any(|other| Path::new(target).parent().is_some_and(|parent| parent.starts_with(other)))
+}
+
+/// Services with one replica also get the volume if they only read, so that they see what another one writes.
+/// An app mounts a volume once, so its second mount of a source is a copy.
+fn is_kept_in_volume(draft: &AppDraft<'_>, source: &Path, key: &str) -> bool {
+    let name = draft.project.scoped_name(key);
+    draft.project.written_sources.contains(source)
+        && is_single(draft.service)
+        && draft.app.items_at("volumes").iter().all(|volume| volume.scalar_at("name") != Some(&name))
+}
+
+fn is_single(service: &Tree) -> bool {
+    let counts = ["scale", "deploy.replicas", "x-bellows.replicas"].map(|key| service.scalar_at(key));
+    counts.into_iter().all(|count| matches!(count, None | Some("0" | "1"))) && !service.has("x-bellows.policy")
+}
+
+/// Returns the sources that a service mounts without `:ro`, if it follows Docker.
+pub fn written_sources(service: &Tree) -> impl Iterator<Item = PathBuf> {
+    let follows_docker = is_single(service) && (!service.has("x-bellows") || service.has("x-bellows.like_docker"));
+    let is_written = move |mount: &&Tree| {
+        follows_docker && mount.scalar_at("type") == Some("bind") && matches!(is_set(mount, "read_only"), Ok(false))
+    };
+    service.items_at("volumes").iter().filter(is_written).filter_map(|mount| mount.get("source")).flat_map(Tree::path)
 }
 
 fn fill_advice(draft: &AppDraft<'_>, source: &Path) -> String {
@@ -163,17 +214,21 @@ fn new_volume(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         return mount
             .refuse(format!("{shown} and {other} overlap, but would be separate volumes; use folders side by side"));
     }
-    // The name must not depend on where the project is checked out.
+    Ok(BindTranslation::Volume { key: volume_key(draft, mount, source)?, files: VolumeFiles::None })
+}
+
+/// The name must not depend on where the project is checked out.
+fn volume_key(draft: &AppDraft<'_>, mount: &Tree, source: &Path) -> ComposeResult<String> {
     let relative =
         source.strip_prefix(&draft.project.model.file.folder).unwrap_or(Path::new(mount.require("source")?.text()?));
-    Ok(BindTranslation::Volume { key: format!("dir-{}", relative.display()) })
+    Ok(format!("dir-{}", relative.display()))
 }
 
 fn has_ending(path: &Path, endings: &str) -> bool {
     path.extension().is_some_and(|ending| endings.split(' ').any(|known| ending == known))
 }
 
-/// Goes by names. Data that is missed becomes a read-only copy, so a write to it fails and is not lost.
+/// Goes by names. Data that is missed becomes a volume or a read-only copy, so no write to it is lost.
 fn is_data(source: &Path, target: &str) -> bool {
     let has_data_name = DATA_NAMES.split(' ').any(|name| Path::new(target).ends_with(name));
     let is_state = source.is_dir() && Path::new(target).parent() == Some(Path::new("/var/lib"));

@@ -64,14 +64,11 @@ pub fn add_image(draft: &mut AppDraft<'_>) -> ComposeResult {
     Ok(())
 }
 
-/// The service must have no build of its own, no other mount may hide the files, and a Dockerfile must take the names literally.
+/// The service must have no build of its own, and a Dockerfile must take the names literally.
 pub fn can_add_layer(draft: &AppDraft<'_>, source: &Path, target: &str) -> bool {
     let is_literal = |text: &str| !text.contains(|c: char| c.is_control() || "$*?[\\\"'".contains(c));
     let has_image = draft.app.scalar_at("image").is_some_and(|image| is_literal(image) && !image.contains(' '));
-    let mut others = draft.service.items_at("volumes").iter().filter_map(|mount| mount.scalar_at("target"));
-    let is_hidden = others.any(|other| Path::new(target).parent().is_some_and(|parent| parent.starts_with(other)));
     (has_image || draft.added_layers > 0)
-        && !is_hidden
         && is_literal(target)
         && is_literal(&source.file_name().unwrap_or_default().to_string_lossy())
 }

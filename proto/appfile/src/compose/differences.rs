@@ -5,9 +5,9 @@ use super::project::ProjectModel;
 use super::tree::{Tree, TreeValue};
 
 const OF_EVERY_SERVICE: &str = "unlike under Docker, a new replica starts before the old one stops unless it has a volume; \
-    a restart or stop deletes files outside of volumes; a closed port that is not declared accepts connections; \
-    programs get no privileges by sudo, no raw sockets, no /.dockerenv and no /etc/mtab; \
-    a missing working folder belongs to the user";
+    files outside of volumes stay behind when a service leaves its node; \
+    a closed port that is not declared accepts connections; programs get no privileges by sudo, no raw sockets, \
+    no /.dockerenv and no /etc/mtab; a missing working folder belongs to the user";
 
 pub fn note_all(project: &ProjectModel<'_>, findings: &mut ComposeFindings) {
     findings.note_with(Consequence::Information, project.model, "", OF_EVERY_SERVICE);

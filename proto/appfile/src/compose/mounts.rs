@@ -8,7 +8,7 @@ use bellows_types::app::names::{dashed, shortened};
 use bellows_types::shell::shell_word;
 use serde_json::json;
 
-use super::bind_mounts::{self, BindTranslation};
+use super::bind_mounts::{self, BindTranslation, VolumeFiles};
 use super::draft::{AppDraft, has_one_replica, is_job, overlapping};
 use super::findings::{ComposeFindings, Consequence};
 use super::project::{ProjectModel, is_external};
@@ -156,18 +156,43 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
                 mount.holding(json!({ "source": source, "path": path, "writable": is_writable })),
             );
         }
-        BindTranslation::Volume { key } => {
+        BindTranslation::Volume { key, files } => {
             let mut volume = unnamed_volume(draft.project, mount, &key);
             let name = volume.scalar_at("name").unwrap_or_default();
             note(&format!("{shown} is {name}"), "the data is kept in a volume, not in the project's folder");
             draft.objects.claim(&format!("volume {name}"), &shown, mount)?;
-            draft.objects.data_folders.insert(source);
+            add_volume_files(draft, mount, files, &mut volume, path)?;
             // A bind mount hides the image's files.
             volume.set_default("copy", false);
             return Ok(Some(volume));
         }
     }
     Ok(None)
+}
+
+fn add_volume_files(
+    draft: &mut AppDraft<'_>,
+    mount: &Tree,
+    files: VolumeFiles,
+    volume: &mut Tree,
+    path: &str,
+) -> ComposeResult {
+    let source = mount.require("source")?.path()?;
+    match files {
+        VolumeFiles::None => drop(draft.objects.data_folders.insert(source)),
+        VolumeFiles::Copy { bytes } => {
+            draft.copied_bytes += bytes;
+            draft.app.push("files", mount.holding(json!({ "path": path, "from": draft.project.shown(&source) })));
+        }
+        VolumeFiles::InImage => volume.set_default("on_new_image", "update"),
+        VolumeFiles::ImageLayer => {
+            let text = "is large, so its files travel in the image, which needs buildah, podman or Docker";
+            draft.findings.note_with(Consequence::Information, mount, &draft.project.shown(&source), text);
+            super::build::add_layer(draft, mount, &source, path);
+            volume.set_default("on_new_image", "update");
+        }
+    }
+    Ok(())
 }
 
 pub fn named_volume(draft: &mut AppDraft<'_>, source: &Tree) -> ComposeResult<Tree> {
@@ -226,7 +251,7 @@ fn unnamed_volume(project: &ProjectModel<'_>, mount: &Tree, key: &str) -> Tree {
 
 /// Docker gives each `VOLUME` of the image an anonymous volume, which Compose keeps when it replaces the container.
 pub fn add_image_volumes(AppDraft { app, project, name, .. }: &mut AppDraft<'_>) -> ComposeResult {
-    if !has_one_replica(app) || app.has("policy") || is_job(app) || app.has("image_volumes") {
+    if !has_one_replica(app) || is_job(app) || app.has("image_volumes") {
         return Ok(());
     }
     let prefix = project.image_volume_prefix(name);

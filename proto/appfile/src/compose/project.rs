@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bellows_types::app::names::{dashed, is_project_name, shortened};
 
-use super::bind_mounts::bind_sources;
+use super::bind_mounts::{bind_sources, written_sources};
 use super::build::image_name;
 use super::findings::{ComposeFindings, Consequence};
 use super::lifecycle::COMPLETED;
@@ -21,6 +21,8 @@ pub struct ProjectModel<'a> {
     pub inactive: Vec<&'a (String, Tree)>,
     /// Of all services.
     pub bind_sources: BTreeSet<PathBuf>,
+    /// Those of them to which a service that follows Docker can write.
+    pub written_sources: BTreeSet<PathBuf>,
     pub secret_files: BTreeSet<PathBuf>,
     pub uses: ServiceUses<'a>,
     /// The sizes in the top-level `volumes`, by the words of their keys.
@@ -108,6 +110,7 @@ impl<'a> ProjectModel<'a> {
             |section| model.fields_at(section).iter().map(move |(name, one)| ((section, name.as_str()), one));
         Ok(Self {
             bind_sources: services.iter().flat_map(|(_, service)| bind_sources(service)).collect(),
+            written_sources: services.iter().flat_map(|(_, service)| written_sources(service)).collect(),
             secret_files: secret_files.flat_map(Tree::path).collect(),
             uses: ServiceUses::of(services),
             volume_sizes: model.fields_at("volumes").iter().filter_map(size).collect(),

@@ -77,6 +77,25 @@ impl AppSpec {
         self.ports().iter().map(|port| port.port).chain(exposed.copied())
     }
 
+    /// Returns the part of the spec that decides which stored layer a replica gets. `None` if its files end with it.
+    ///
+    /// As under Docker, a service keeps its files until its container would be created again. A migration must run
+    /// beside the old replica, so a service with one gets no stored layer.
+    pub fn layer_spec(&self) -> Option<Self> {
+        let template = &self.template;
+        let is_stored =
+            template.like_docker.is_some() && template.main.limits.scratch_on_disk && template.before_release.is_none();
+        let mut template = is_stored.then(|| template.clone())?;
+        template.restarts = 0;
+        template.main.mounts.secrets.iter_mut().for_each(|secret| secret.fixed_version = 0);
+        Some(Self { template, ..Self::default() })
+    }
+
+    /// Returns whether replicas of both specs use the same stored layer.
+    pub fn has_layer_of(&self, other: &Self) -> bool {
+        self.layer_spec().is_some_and(|own| Some(own) == other.layer_spec())
+    }
+
     pub(super) fn validate_docker_rules(&self, validator: &mut Validator) {
         let Some(rules) = &self.template.like_docker else { return };
         let is_plain = self.template.kind == AppKind::Service

@@ -76,6 +76,9 @@ pub struct AppSpec {
     pub template: ReplicaTemplate,
     /// By the name of the volume.
     pub volume_sizes: BTreeMap<String, Bytes>,
+    /// Folders whose files may be lost with a replica. A `VOLUME` of the image within them gets no volume.
+    #[serde(default)]
+    pub disposable: Vec<String>,
     /// The versions of the secrets that are mounted with a signal, by name.
     pub signalled_secrets: BTreeMap<String, u32>,
     /// The app file declares no memory. Replicas reserve what they were measured to need, and at least

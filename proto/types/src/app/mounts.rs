@@ -59,6 +59,20 @@ pub struct VolumeMount {
     /// An empty volume does not get the image's files.
     #[serde(default)]
     pub no_copy: bool,
+    #[serde(default)]
+    pub on_new_image: OnNewImage,
+}
+
+/// What happens when a new image has other files at the path of a volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OnNewImage {
+    /// The volume hides them.
+    #[default]
+    Keep,
+    /// The replica does not start.
+    Stop,
+    /// The files that have changed are written into the volume.
+    Update,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,13 +146,21 @@ impl Mounts {
             .collect()
     }
 
+    /// Returns whether the folder has the path of a volume. It is then written into that volume, and not mounted.
+    pub fn is_source_of_volume(&self, file: &FileMount) -> bool {
+        file.entries.is_some() && self.volumes.iter().any(|volume| volume.path == file.path)
+    }
+
     /// Returns whether something is mounted at this path, or at a folder that contains it.
     pub fn covers(&self, path: &str) -> bool {
         self.paths().iter().any(|(_, mounted)| is_within(path, mounted))
     }
 
     fn validate_paths(&self, validator: &mut Validator) {
-        let paths = self.paths();
+        let mut paths = self.paths();
+        for (index, _) in self.files.iter().enumerate().filter(|(_, file)| self.is_source_of_volume(file)) {
+            paths.retain(|(field, _)| *field != format!("files[{index}].path"));
+        }
         if let Some((field, _)) = paths.get(MAX_MOUNTS) {
             return validator.reject(
                 field,
@@ -182,6 +204,19 @@ impl AppSpec {
         self.template.main.mounts.volumes.push(mount);
     }
 
+    /// Returns whether the spec says what this folder is: a mount, or disposable.
+    pub fn declares_folder(&self, path: &str) -> bool {
+        self.template.main.mounts.covers(path) || self.disposable.iter().any(|folder| is_within(path, folder))
+    }
+
+    /// Returns the most replicas that the spec allows.
+    pub fn most_replicas(&self) -> u32 {
+        match &self.scale {
+            Scale::Fixed { replicas } => *replicas,
+            Scale::Auto(bounds) => bounds.highest_max(),
+        }
+    }
+
     /// Takes over the mounts of another spec, with their sizes and versions.
     pub fn with_mounts_of(mut self, other: &Self) -> Self {
         self.volume_sizes.clone_from(&other.volume_sizes);
@@ -211,6 +246,7 @@ impl AppSpec {
     pub(super) fn validate_mounts(&self, validator: &mut Validator) {
         self.template.main.mounts.validate_paths(validator);
         self.validate_secrets(validator);
+        self.validate_disposable(validator);
         for (index, file) in self.template.main.mounts.files.iter().enumerate() {
             file.validate(validator, &format!("files[{index}]"));
         }
@@ -233,10 +269,8 @@ impl AppSpec {
         for (index, tmpfs) in self.template.main.mounts.tmpfs.iter().enumerate() {
             validator.require_range(bounds::SHM_BYTES, &format!("tmpfs[{index}].size"), tmpfs.size_bytes, Bytes);
         }
-        let (field, most) = match &self.scale {
-            Scale::Fixed { replicas } => ("replicas", *replicas),
-            Scale::Auto(bounds) => ("policy.max", bounds.highest_max()),
-        };
+        let field = if matches!(self.scale, Scale::Fixed { .. }) { "replicas" } else { "policy.max" };
+        let most = self.most_replicas();
         let problem = format!("{most} replicas cannot use a volume with one writer");
         validator.require(
             most <= 1 || !self.template.main.mounts.has_one_writer(),
@@ -244,6 +278,20 @@ impl AppSpec {
             problem,
             "use 1, or set `shared: true` on the volume",
         );
+    }
+
+    fn validate_disposable(&self, validator: &mut Validator) {
+        if self.disposable.len() > MAX_MOUNTS {
+            let problem = format!("has more than {MAX_MOUNTS} elements");
+            return validator.reject("disposable", problem, "name a folder that contains several of them");
+        }
+        for (index, path) in self.disposable.iter().enumerate() {
+            let field = format!("disposable[{index}]");
+            let problem = format!("{path:?} is not an absolute path without `.`, `..` and a final slash");
+            validator.require(is_mount_path(path), &field, problem, "use a path like /var/cache/app");
+            let is_volume = self.volumes().iter().any(|volume| volume.path == *path);
+            validator.require(!is_volume, &field, format!("{path:?} is also a volume"), "remove one of them");
+        }
     }
 
     fn validate_secrets(&self, validator: &mut Validator) {
@@ -291,7 +339,7 @@ mod wire {
 
     use bellows_proto::types as proto;
 
-    use super::{AppSpec, Bytes, HostFolder, Mounts, SecretMount, TmpfsMount, VolumeMount};
+    use super::{AppSpec, Bytes, HostFolder, Mounts, OnNewImage, SecretMount, TmpfsMount, VolumeMount};
 
     /// Returns `AppSpec::volume_sizes` and `AppSpec::signalled_secrets`.
     pub(in crate::app) fn changing_values(spec: &proto::AppSpec) -> (BTreeMap<String, Bytes>, BTreeMap<String, u32>) {
@@ -312,13 +360,18 @@ mod wire {
                 let SecretMount { name, file, env, mode, owner, signal, template, fixed_version: _ } = mount.clone();
                 proto::SecretMount { name, version, file, env, mode, owner, signal, template }
             };
-            let volume = |VolumeMount { name, path, shared, read_only, no_copy }| proto::VolumeMount {
+            let volume = |VolumeMount { name, path, shared, read_only, no_copy, on_new_image }| proto::VolumeMount {
                 size_bytes: self.volume_size(&name).0,
                 name,
                 path,
                 shared,
                 read_only,
                 no_copy,
+                on_new_image: i32::from(match on_new_image {
+                    OnNewImage::Keep => proto::OnNewImage::Unspecified,
+                    OnNewImage::Stop => proto::OnNewImage::Stop,
+                    OnNewImage::Update => proto::OnNewImage::Update,
+                }),
             };
             let folder = |HostFolder { source, path, writable }| proto::HostFolder { source, path, writable };
             let in_memory = |TmpfsMount { path, size_bytes }| proto::TmpfsMount { path, size_bytes };
@@ -338,12 +391,17 @@ mod wire {
                 let fixed_version = if signal.is_empty() { version } else { 0 };
                 SecretMount { name, fixed_version, file, env, mode, owner, signal, template }
             };
-            let volume = |proto::VolumeMount { name, path, shared, read_only, no_copy, size_bytes: _ }| VolumeMount {
-                name,
-                path,
-                shared,
-                read_only,
-                no_copy,
+            let volume = |mount: proto::VolumeMount| VolumeMount {
+                on_new_image: match mount.on_new_image() {
+                    proto::OnNewImage::Unspecified => OnNewImage::Keep,
+                    proto::OnNewImage::Stop => OnNewImage::Stop,
+                    proto::OnNewImage::Update => OnNewImage::Update,
+                },
+                name: mount.name,
+                path: mount.path,
+                shared: mount.shared,
+                read_only: mount.read_only,
+                no_copy: mount.no_copy,
             };
             let folder = |proto::HostFolder { source, path, writable }| HostFolder { source, path, writable };
             let in_memory = |proto::TmpfsMount { path, size_bytes }| TmpfsMount { path, size_bytes };

@@ -96,6 +96,7 @@ impl From<&AppSpec> for proto::AppSpec {
             security: main.security.to_wire(),
             container: main.options.to_wire(),
             mounts: spec.mounts_to_wire(),
+            disposable: spec.disposable.clone(),
             allow: spec.allow.clone(),
             egress_to: network
                 .egress_to
@@ -137,6 +138,7 @@ impl TryFrom<proto::AppSpec> for AppSpec {
             tenant: spec.tenant,
             volume_sizes,
             signalled_secrets,
+            disposable: spec.disposable,
             measures_memory: spec.measure_memory,
             scale: required("scale", spec.scale)?.try_into()?,
             stop_grace: Millis(spec.stop_grace_ms),

@@ -199,6 +199,11 @@ impl SlotPool {
         self.shared.lock().kept.remove(key)
     }
 
+    /// Runs quick work on a kept slot, during which no other slot is acquired or released.
+    pub fn with_kept<T>(&self, key: &str, work: impl FnOnce(&mut Slot) -> T) -> Option<T> {
+        self.shared.lock().kept.get_mut(key).map(|(slot, _)| work(slot))
+    }
+
     /// Waits until the slots of all ended containers are released.
     pub fn flush(&self) {
         self.deferred_unmount.flush();

@@ -52,6 +52,9 @@ impl Simulation {
         self.schedule_data_event(WRITE_INTERVAL_MS, DataEvent::Write);
         let writers = self.writers();
         writers.iter().for_each(|writer| self.write(writer));
+        if self.has_files() {
+            self.write_into_layers();
+        }
         self.check_outdated_writers(&writers);
         self.check_owners();
         self.note_ids();
@@ -93,7 +96,7 @@ impl Simulation {
     }
 
     /// Returns the server of a node with which the leader has a session.
-    fn reached_server(&self, view: &ClusterView<'_>, server: ServerIndex) -> Option<NodeId> {
+    pub(super) fn reached_server(&self, view: &ClusterView<'_>, server: ServerIndex) -> Option<NodeId> {
         let known = &self.servers[server];
         let session = known.agent.as_ref().filter(|agent| agent.fence() == view.state.fence)?.session()?;
         known.node.filter(|node| {
@@ -314,7 +317,8 @@ impl Simulation {
         });
         let orphans =
             core.view().cluster().map(|view| view.orphans().into_iter().map(|orphan| orphan.id).collect::<Vec<_>>());
-        let unrepaired = (running != wanted || !self.is_repaired())
+        let is_repaired = if self.has_files() { wanted == core.model().apps.len() } else { self.is_repaired() };
+        let unrepaired = (running != wanted || !is_repaired)
             .then(|| format!("{running} of {wanted} replicas run; orphans: {orphans:?}"));
         let reused = self.data.history.reused_id.clone().map(|text| (28, text));
         unsettled.or(unrepaired).map(|why| (17, why)).or(reused)

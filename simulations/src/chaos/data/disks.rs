@@ -1,10 +1,12 @@
 //! The volume files of a server. The agent's own rules decide what a call changes.
 
+use std::collections::BTreeSet;
+
 use bellows_agent_core::volumes::{FileChange, FilesOfVolume};
 use bellows_agent_core::{ReplicaId, SpecDigest};
 use bellows_core::model::volumes::{mounts_volume, volume_keys};
 use bellows_core::task::TaskResult;
-use bellows_types::volume::{HeldVolume, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport};
+use bellows_types::volume::{HeldVolume, StoppedFolder, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport};
 use bellows_types::{Bytes, VolumeGeneration};
 
 use super::Writes;
@@ -18,6 +20,9 @@ const DISK: Bytes = Bytes(600 << 20);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SimulatedDisk {
     pub(super) files: Vec<SimulatedFile>,
+    pub(super) layers: Vec<super::layers::LayerFile>,
+    /// Beyond [`DISK`].
+    pub(crate) extra_room: Bytes,
 }
 
 #[derive(Clone, Debug)]
@@ -39,11 +44,12 @@ impl SimulatedDisk {
             files: self.files.iter().map(|file| file.held.clone()).collect(),
             room: self.room(),
             problem: None,
+            layers: BTreeSet::from_iter(self.layers.iter().map(|file| file.layer)).into_iter().collect(),
         }
     }
 
     fn room(&self) -> Bytes {
-        self.files.iter().fold(DISK, |room, file| room - file.held.size)
+        self.files.iter().fold(DISK + self.extra_room, |room, file| room - file.held.size)
     }
 
     pub(super) fn active(&mut self, key: &str) -> Option<&mut SimulatedFile> {
@@ -98,15 +104,17 @@ impl Simulation {
         server: ServerIndex,
         label: &VolumeLabel,
         action: VolumeAction,
+        files_of: Option<&StoppedFolder>,
     ) -> Result<TaskResult, String> {
         let (files, positions) = self.servers[server].disk.of_key(&label.key);
         let change =
             FilesOfVolume { files: &files, user: self.mounting(server, &label.key).next() }.decide(label, action)?;
+        let writes = self.writes_of(server, files_of);
         let disk = &mut self.servers[server].disk;
         match change {
             FileChange::Nothing => return Ok(TaskResult::Done),
             FileChange::Create { size } => {
-                disk.add(label, VolumeFileState::Active, size, FileContent::default())?;
+                disk.add(label, VolumeFileState::Active, size, FileContent { writes, ..FileContent::default() })?;
                 self.counts.count("volumes created");
             }
             FileChange::Grow { file, size } => {
@@ -153,7 +161,7 @@ impl Simulation {
         Ok(TaskResult::Done)
     }
 
-    fn report_files(&mut self, server: ServerIndex) {
+    pub(super) fn report_files(&mut self, server: ServerIndex) {
         let known = &self.servers[server];
         let session = known.agent.as_ref().and_then(|agent| agent.session());
         if let Some(stream) =

@@ -1,12 +1,14 @@
 //! The workload with data: volumes, secrets and operations under all faults, with restores of old cluster backups.
 //!
 //! Reading order: `disks` (the files of a server), `tasks` (calls to agents), `operator` (requests and repairs), `backups`, `lost_node`, `checks`.
-//! `authority` adds ACME orders to some seeds.
+//! `authority` adds ACME orders to some seeds. The workload `Files` has its own operator in `files`, and adds `layers`.
 
 mod authority;
 mod backups;
 mod checks;
 mod disks;
+mod files;
+mod layers;
 mod lost_node;
 mod operator;
 mod repairs;
@@ -42,6 +44,7 @@ pub(crate) struct DataWorkload {
     uploads: BTreeSet<(u64, ControllerIndex, u64)>,
     cancelled: BTreeSet<TaskId>,
     history: checks::DataHistory,
+    layers: layers::LayerHistory,
     authority: authority::SimulatedAuthority,
 }
 
@@ -85,6 +88,7 @@ impl DataWorkload {
             uploads: BTreeSet::new(),
             cancelled: BTreeSet::new(),
             history: checks::DataHistory::default(),
+            layers: layers::LayerHistory::default(),
             authority: authority::SimulatedAuthority::new(seed),
         }
     }

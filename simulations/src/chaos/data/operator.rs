@@ -41,9 +41,8 @@ impl AppFile {
         let volume = |name: &&str| VolumeMount {
             name: (*name).to_owned(),
             path: format!("/{name}"),
-            read_only: false,
-            no_copy: false,
             shared: self.replicas > 1,
+            ..VolumeMount::default()
         };
         self.volumes.iter().for_each(|name| spec.add_volume(volume(name), size));
         let name = "password".to_owned();
@@ -83,6 +82,9 @@ impl Simulation {
     pub(super) fn next_operator_action(&mut self) {
         let pause = if self.faults_active() { self.data.random.between(200, 2_500) } else { 700 };
         self.schedule_data_event(pause, DataEvent::OperatorAction);
+        if self.has_files() {
+            return self.next_action_on_files();
+        }
         if !self.faults_active() {
             return self.repair();
         }
@@ -119,7 +121,7 @@ impl Simulation {
         self.data.random.pick(&KEYS).unwrap_or_default().to_owned()
     }
 
-    fn random_node(&mut self) -> String {
+    pub(super) fn random_node(&mut self) -> String {
         self.servers[self.data.random.below(self.servers.len() as u64) as usize].name.clone()
     }
 

@@ -28,7 +28,7 @@ impl Simulation {
         }
         let nodes = match &task {
             Task::Stage { data: StagedData::File { node: from, .. }, node, .. } => vec![*from, *node],
-            Task::Volume { node, .. } | Task::Stage { node, .. } => vec![*node],
+            Task::Volume { node, .. } | Task::DeleteLayer { node, .. } | Task::Stage { node, .. } => vec![*node],
             Task::DistributeKey
             | Task::ResealSecrets
             | Task::ReadCertificates(_)
@@ -75,7 +75,10 @@ impl Simulation {
         }
         let servers: Vec<ServerIndex> = running.streams.iter().map(|stream| self.streams[*stream].server).collect();
         let result = match (running.task.clone(), running.data.take(), &servers[..]) {
-            (Task::Volume { label, action, .. }, _, &[server]) => self.change_file(server, &label, action),
+            (Task::Volume { label, action, files_of, .. }, _, &[server]) => {
+                self.change_file(server, &label, action, files_of.as_ref())
+            }
+            (Task::DeleteLayer { layer, .. }, _, &[server]) => self.delete_layer(server, layer),
             (Task::Stage { label, size, .. }, Some(content), &[.., server]) => {
                 self.stage_file(server, &label, size, content)
             }

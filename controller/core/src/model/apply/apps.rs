@@ -141,7 +141,10 @@ impl Application<'_> {
         let wanted = next_wanted(&spec.scale, app.wanted);
         let same_spec = *app.current.spec == *spec;
         let same_program = app.current.spec.runs_same(spec);
-        let next = (!same_spec).then(|| app.inherit(self.revision(spec, digest, number)));
+        let mut next = (!same_spec).then(|| app.inherit(self.revision(spec, digest, number)));
+        if let Some(next) = next.as_mut().filter(|_| self.model.group.stores_new_data()) {
+            next.proven |= app.restarts_in_layer(spec);
+        }
         let recounted = wanted != app.wanted || app.current.spec.scale != spec.scale;
         let counted = recounted.then(|| self.count_record(count_reason(&spec.scale, Some(app.wanted), wanted)));
         if let Some(next) = next {

@@ -155,6 +155,7 @@ impl Application<'_> {
             Change::Reseal { old, new } => self.model.reseal(old, new),
             Change::SetSecret { key, value } => self.set_secret(key, value.clone()),
             Change::RaiseFeatureLevel(level) => self.raise_feature_level(*level),
+            Change::KeepFiles(kept) => return self.keep_files(kept),
             Change::Retired(change) => self.apply_retired(change)?,
             Change::ApplyApps { apps, new_volumes, removed, .. } => return self.apply_apps(apps, new_volumes, removed),
             Change::SkipIds { incarnation } => self.skip_ids(*incarnation),

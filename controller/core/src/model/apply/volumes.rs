@@ -7,7 +7,9 @@ use bellows_types::{Bytes, NodeId, VolumeGeneration, VolumeId};
 
 use super::Application;
 use crate::effect::EventKind;
-use crate::model::command::Refusal;
+use crate::model::checks::check_generation;
+use crate::model::command::{KeptFiles, Outcome, Refusal};
+use crate::model::rollout::RolloutPhase;
 use crate::model::volumes::{LastBackup, VolumeRecord};
 
 impl Application<'_> {
@@ -28,6 +30,37 @@ impl Application<'_> {
         let generation = self.next_volume_generation();
         let record = VolumeRecord { id: VolumeId(generation.0), generation, node, ..VolumeRecord::default() };
         self.model.volumes.insert(key.to_owned(), record);
+    }
+
+    /// The revisions keep their numbers, so the running replica stays current.
+    pub(super) fn keep_files(&mut self, kept: &KeptFiles) -> Result<Outcome, Refusal> {
+        let removed = || Refusal::NotFound(format!("app {} was removed meanwhile", kept.app));
+        let app = self.model.apps.get_mut(&kept.app).ok_or_else(removed)?;
+        check_generation(&app.current.spec.name, app.generation, Some(kept.generation))?;
+
+        let was_on_trial = app.is_on_trial();
+        let revisions = [&mut app.current].into_iter().chain(&mut app.previous).chain(&mut app.last_good);
+        for revision in revisions.chain(&mut app.earlier) {
+            if let Some(new) = kept.revisions.get(&revision.number) {
+                (revision.spec, revision.digest) = (new.spec.clone(), new.digest);
+            }
+        }
+        // With a volume, the untested revision would replace the one that works.
+        if was_on_trial && !app.is_on_trial() {
+            let why =
+                "the app has got a volume, so its revisions cannot run together; `bellows restart` starts the new one";
+            app.rollout = RolloutPhase::Stopped(why.to_owned());
+        }
+        let (name, generation) = (app.current.spec.name.clone(), app.generation);
+
+        for (key, node) in &kept.volumes {
+            if !self.model.volumes.contains_key(key) {
+                self.add_volume(key, *node);
+                self.model.volumes.entry(key.clone()).and_modify(|volume| volume.awaits_replica = true);
+                self.audit_volume(format!("volume {key} added for the files of app {name}"));
+            }
+        }
+        Ok(Outcome::App { app: kept.app, generation, changed: true })
     }
 
     /// Ignored if the volume has another generation by now, or is about to get one.

@@ -57,7 +57,6 @@ impl Services {
         for ((app, image), volumes) in apps.iter_mut().zip(&mut images).zip(volumes) {
             add_image_facts(app, image.facts.take(), volumes)?;
         }
-        self.find_empty_folders(by, &mut apps).await?;
         let egress_notice = self.egress_notice(&apps).await?;
         let unfit_secrets = self.unfit_secrets(&apps).await?;
         let certificates = self.route_certificates(&apps).await?;

@@ -26,7 +26,7 @@ fn scale_request(by: &ApiCall, message: ScaleRequest) -> Result<Request, Status>
     });
     let (tenant, name) = by.app(message.tenant, message.app)?;
     if let Some(is_stopped) = message.stopped {
-        return Ok(Request::SetStopped { tenant, name, is_stopped, image: Default::default() });
+        return Ok(Request::SetStopped { tenant, name, is_stopped });
     }
     let expected = message.expected_generation.map(Generation);
     let replicas_for = match (message.for_ms, message.resume) {
@@ -51,11 +51,7 @@ pub(crate) fn metric_request(by: &ApiCall, message: SetMetricRequest) -> Result<
 impl Services {
     pub(crate) async fn scale(&self, by: &ApiCall, message: ScaleRequest) -> Result<AppChanged, Status> {
         let key = message.idempotency_key.clone();
-        let mut request = scale_request(by, message)?;
-        if let Request::SetStopped { tenant, name, is_stopped: true, image } = &mut request {
-            // An empty folder counts too, because many programs write their data when they stop.
-            *image = self.running_app((tenant.clone(), name.clone())).await?.image;
-        }
+        let request = scale_request(by, message)?;
         app_changed(self.request(by, &key, request).await?)
     }
 

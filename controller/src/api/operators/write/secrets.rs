@@ -24,13 +24,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Services {
     /// Returns when all apps have a revision with the new version. Setting the same value again completes a cancelled rollout.
-    pub(crate) async fn set_secret(
-        &self,
-        by: &ApiCall,
-        key: String,
-        value: Vec<u8>,
-        keep_files_of: Vec<String>,
-    ) -> Result<Secret, Status> {
+    pub(crate) async fn set_secret(&self, by: &ApiCall, key: String, value: Vec<u8>) -> Result<Secret, Status> {
         if value.len() > MAX_SECRET_BYTES {
             let problem = "is larger than 512 KiB; keep the data in a volume or an image, and only its key in a secret";
             return Err(InvalidField::new("value", problem).into());
@@ -41,10 +35,6 @@ impl Services {
         let sealed = (!is_same).then(|| self.identity.cluster_key.seal(&secret_purpose(&key), &value));
         let (fits_variable, certificate) = (fits_a_variable(&value), read_certificate(&value));
         let request = Request::SetSecret { key: key.clone(), value: sealed, fits_variable, certificate };
-        self.preview(by, "", request.clone()).await?;
-        for app in keep_files_of.into_iter().filter(|_| !is_same).collect::<BTreeSet<_>>() {
-            self.check_unsaved_files(by, by.app(split_key(&key).0.to_owned(), app)?).await?;
-        }
         match self.request(by, "", request).await? {
             Outcome::Operation { id } => drop(self.await_operation(id, OperationPhase::has_ended).await?),
             _ => self.await_release(&key).await?,

@@ -2,6 +2,7 @@
 
 mod apply;
 mod backup_folders;
+mod image_volumes;
 mod recovery_page;
 mod restores;
 mod transfers;

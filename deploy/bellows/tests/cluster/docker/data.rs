@@ -1,13 +1,17 @@
-//! Brings data into volumes, and keeps it when a project is removed.
+//! Brings data into volumes, and keeps a project's data through stops, rollouts and its removal.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::os::unix::net::UnixListener;
+use std::process::Command;
 
 use crate::builds::BuildProject;
-use crate::support::cli::text;
-use crate::support::machine;
-use crate::with_busybox;
+use crate::support::cli::{field, text};
+use crate::support::cluster_processes::{ClusterProcess, ClusterProcesses};
+use crate::support::replica_processes::kill_process;
+use crate::support::{images, machine};
+use crate::together::{shell, until_prints};
+use crate::{eventually, with_busybox};
 
 const COMPOSE: &str = "
 services:
@@ -61,43 +65,112 @@ fn a_volume_is_filled_before_the_first_start_and_outlasts_its_project() {
 }
 
 #[test]
-fn files_in_a_folder_without_a_volume_are_saved_before_anything_replaces_the_replica() {
+fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let mut cluster = ClusterProcesses::start(2);
+    let cli = cluster.cli.clone();
+    cli.json(&["image", "load", &images::busybox(cluster.state()).to_string_lossy(), "--name", "busybox"]);
+    let compose = |seconds: u32| {
+        format!(
+            "{{name: shop, services: {{web: {{image: busybox, init: true, restart: always, command: sleep {seconds}}}}}}}"
+        )
+    };
+    cli.apply(&compose(999), &["--wait"]);
+    let change =
+        "echo set >/settings; busybox chown 7:8 /settings; busybox rm /www/index.html /etc/hosts; mkdir /etc/hosts";
+    assert_eq!(shell(&cli, "shop-web", change), "");
+    let check =
+        "cat /settings; busybox stat -c %u:%g /settings; busybox ls /www; busybox grep -c $(hostname) /etc/hosts";
+    let is_kept = || until_prints(&cli, "shop-web", check, "set\n7:8\n1\n");
+
+    cli.json(&["project", "stop", "shop"]);
+    cli.json(&["wait", "shop-web"]);
+    cli.json(&["project", "start", "shop"]);
+    is_kept();
+    cli.json(&["restart", "shop-web", "--wait"]);
+    is_kept();
+    cli.json(&["restart", &field(&cli.replicas("shop-web")[0], "id"), "--wait"]);
+    is_kept();
+
+    // The process and its agent are down at the same time.
+    let programs = cluster.replica_processes().programs;
+    cluster.agents.iter_mut().for_each(ClusterProcess::kill);
+    programs.iter().for_each(|program| kill_process(program.process));
+    cluster.agents.iter_mut().for_each(ClusterProcess::start_again);
+    is_kept();
+
+    let layers = || Command::new("find").arg(cluster.state()).args(["-path", "*/layers/*.*-*"]).output();
+    let until_layers = |count: usize| {
+        eventually(|| {
+            let found = text(&layers().expect("find runs").stdout);
+            (found.lines().count() == count).then_some(()).ok_or(found)
+        });
+    };
+    until_layers(1);
+    cli.apply(&compose(998), &["--wait"]);
+    until_prints(&cli, "shop-web", "cat /www/index.html; busybox test -e /settings || echo new", "busybox serves\nnew");
+    until_layers(1);
+    cli.json(&["project", "rm", "shop"]);
+    until_layers(0);
+    cluster.end();
+}
+
+#[test]
+fn a_writable_folder_gets_only_the_changes_of_its_source() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let service = "image: busybox, init: true, command: sleep 999, user: '7'";
+    let services =
+        format!("web: {{{service}, volumes: [./conf:/conf]}}, reader: {{{service}, volumes: ['./conf:/conf:ro']}}");
+    let volumes = "dir-conf: {x-bellows: {size: 16Mi}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{{services}}}, volumes: {{{volumes}}}}}"));
+    for name in ["same", "edited", "deleted", "both", "dropped", "dropped-edited", "sub/changed", "link/file"] {
+        project.write(&format!("conf/{name}"), "source\n");
+    }
+    let apply = || {
+        let applied = project.command("apply -f . --wait").output().expect("it was built");
+        assert!(applied.status.success(), "{applied:?}");
+    };
+    apply();
+    let outside = project.path("outside");
+    fs::create_dir(&outside).expect("writable");
+    let script = format!(
+        "cd /conf; for name in created sub/created edited both dropped-edited; do echo service >$name; done; \
+         busybox rm -r deleted link; busybox ln -s {} link",
+        outside.display()
+    );
+    assert_eq!(shell(cli, "shop-web", &script), "");
+
+    for name in ["both", "sub/changed", "added", "link/file"] {
+        project.write(&format!("conf/{name}"), "new\n");
+    }
+    ["dropped", "dropped-edited"]
+        .iter()
+        .for_each(|name| fs::remove_file(project.path("conf").join(name)).expect("ours"));
+    apply();
+    let expected = ".both.replaced-1:service added:new both:new created:service dropped-edited:service edited:service \
+        link/file:new same:source sub/changed:new sub/created:service";
+    let list = "cd /conf; echo $(busybox grep -r . .both* * | busybox sort)";
+    assert_eq!([shell(cli, "shop-web", list).trim(), shell(cli, "shop-reader", list).trim()], [expected; 2]);
+    assert_eq!(outside.read_dir().expect("readable").count(), 0, "the service's link was followed");
+    project.cluster.end();
+}
+
+#[test]
+fn a_large_writable_folder_travels_in_the_image() {
     machine(&["busybox", "buildah", "mkfs.ext4"]);
     let project = BuildProject::new();
     let cli = &project.cluster.dev.cli;
-    project.write("web/Dockerfile", "FROM scratch\nCOPY busybox /bin/\nVOLUME /data /empty\n");
-    let run = |line: &str| project.command(line).output().expect("it was built");
-    assert!(run("image build -t store web").status.success());
-    let compose = |level: &str| {
-        let service = format!(
-            "{{image: store, command: busybox sleep 999, init: true, secrets: [key], environment: {{A: {level}}}}}"
-        );
-        let size = "{x-bellows: {size: 16Mi}}";
-        let rest = format!("secrets: {{key: {{file: key}}}}, volumes: {{db--data: {size}, db--empty: {size}}}");
-        project.write("compose.yaml", &format!("{{name: shop, services: {{db: {service}}}, {rest}}}"));
-    };
-    compose("a");
-    project.write("key", "one");
-    assert!(run("secret set shop-key --file key").status.success());
-    // The service runs without a volume for its `VOLUME`.
-    let imported: serde_json::Value = serde_json::from_slice(&run("import").stdout).expect("JSON");
-    let lines = imported["app_file"].as_str().expect("text").lines();
-    let old: Vec<_> =
-        lines.filter(|line| !line.starts_with("like_docker") && !line.starts_with("image_volumes")).collect();
-    cli.apply(&old.join("\n"), &["--wait"]);
-    cli.exec("shop-db", &["busybox", "sh", "-c", "busybox mkdir -p /data; echo rows >/data/file"]);
-
-    assert!(text(&run("apply -f .").stderr).contains("volume fill shop--db--data shop-db:/data"));
-    let is_refused = |line| assert!(text(&run(line).stderr).contains("would delete"), "{line}");
-    is_refused("project stop");
-    project.write("key", "two");
-    is_refused("apply -f .");
-    compose("b");
-    is_refused("apply -f .");
-
-    cli.json(&["volume", "fill", "shop--db--data", "shop-db:/data", "--size", "16Mi"]);
-    let applied = run("apply -f . --wait");
-    assert!(applied.status.success(), "{applied:?}");
-    assert_eq!(text(&cli.exec("shop-db", &["busybox", "cat", "/data/file", "/run/secrets/key"]).stdout), "rows\ntwo");
+    project.write("web/Dockerfile", "FROM scratch\nCOPY . /app\nCOPY busybox /bin/sh\nCOPY busybox /bin/\n");
+    let service = "{build: web, init: true, command: busybox sleep 999, volumes: [./web:/app]}";
+    let volumes = "dir-web: {x-bellows: {size: 32Mi}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
+    for (code, expected) in [("one", "one-"), ("two", "two--")] {
+        project.write("web/code", code);
+        let applied = project.command("apply -f . --build --wait").output().expect("it was built");
+        assert!(applied.status.success(), "{applied:?}");
+        assert_eq!(shell(cli, "shop-web", "echo -n - >>/app/upload; busybox cat /app/code /app/upload"), expected);
+    }
     project.cluster.end();
 }

@@ -7,6 +7,7 @@ mod compose;
 mod first_state;
 mod full_upgrade;
 mod json;
+mod kept_files;
 mod offered;
 mod rolling_upgrade;
 mod served;

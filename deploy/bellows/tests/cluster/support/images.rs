@@ -22,6 +22,18 @@ pub fn busybox_with_script(folder: &Path, commands: &str) -> PathBuf {
     layout(folder, &files)
 }
 
+/// The same with `VOLUME /www`, in which `index.html` has this text. Needs umoci.
+pub fn busybox_with_volume(folder: &Path, page: &str) -> PathBuf {
+    let mut files = busybox_files();
+    files.last_mut().expect("the page").content = Content::Bytes(page.into());
+    std::fs::create_dir_all(folder).expect("writable");
+    let layout = layout(folder, &files);
+    let image = format!("{}:latest", layout.display());
+    let configured = Command::new("umoci").args(["config", "--image", &image, "--config.volume", "/www"]).status();
+    assert!(configured.expect("umoci is installed").success());
+    layout
+}
+
 fn busybox_files() -> Vec<FileSpec> {
     let program = needs::program("busybox");
     let mut files = executable_with_libraries(&program).expect("busybox is an executable");

@@ -52,7 +52,8 @@ fn mounts_keep_data_or_say_that_they_do_not() {
         true,
         &[
             ("volumes: ['./conf:/etc/conf/:ro']", &["from: conf", "!volumes[0]"]),
-            ("volumes: ['./conf:/etc/conf']", &["is read-only"]),
+            ("volumes: ['./conf:/etc/conf']", &["from: conf", "name: shop--dir-conf", "!is read-only"]),
+            ("volumes: ['./conf:/etc/conf']\n    scale: 2", &["is read-only", "!\nvolumes"]),
             (
                 "volumes: ['./data:/a', './empty:/b', /c]",
                 &["name: shop--dir-data", "name: shop--dir-empty", "name: shop--web-c"],
@@ -60,7 +61,7 @@ fn mounts_keep_data_or_say_that_they_do_not() {
             ("volumes: ['/srv/media:/a', '/etc/localtime:/etc/localtime']", &["writable: true", "TZ"]),
             (
                 "build: app\n    volumes: ['./app:/app', /app/node_modules]",
-                &["built image's files", "!\nfiles", "!\nvolumes"],
+                &["shop--dir-app, on_new_image: update", "packages of the built image", "!\nfiles"],
             ),
             ("build: {context: app, target: dev}\n    volumes: ['./app:/app']", &["from: app"]),
             (
@@ -160,7 +161,8 @@ fn a_mount_is_left_out_only_if_the_image_has_its_files() {
     check(
         true,
         &[
-            ("build: big\n    volumes: ['./big/src:/app/src']", &["built image's files"]),
+            ("build: big\n    volumes: ['./big/src:/app/src:ro']", &["built image's files"]),
+            ("build: big\n    volumes: ['./big/src:/app/src']", &["on_new_image: update", "!\nfiles"]),
             ("volumes: ['./big/src:/site:ro']", &["FROM web", "always: true"]),
             (
                 "volumes: ['./conf:/site:ro']\n  b: {image: b, volumes: ['./conf/up:/up']}",
@@ -218,7 +220,7 @@ fn only_a_plain_service_follows_docker() {
             ("x-bellows: {priority: 1}", &["image_volumes", "!like_docker"]),
             ("healthcheck: {test: a}\n    x-bellows: {priority: 1}", &["runs at once", "!\nlike_docker"]),
             ("restart: always\n    x-bellows: {like_docker: {}}", &["like_docker: {restart: always}"]),
-            ("expose: [80]\n    x-bellows: {policy: {max: 1}}", &["!image_volumes", "!like_docker"]),
+            ("expose: [80]\n    x-bellows: {policy: {max: 1}}", &["image_volumes", "!like_docker"]),
             (
                 "volumes: [/a]\nvolumes: {web-a: {x-bellows: {size: 1Gi}}, web--b: {x-bellows: {size: 9Gi}}}",
                 &["size: \"1Gi\"", "shop--web--b: \"9Gi\""],

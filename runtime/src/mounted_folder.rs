@@ -42,7 +42,7 @@ fn add(tree: &OwnedFd, entry: &MountedEntry, owner: (u32, u32)) -> io::Result<()
     }
 }
 
-fn names(path: &Path) -> io::Result<Vec<&OsStr>> {
+pub fn names(path: &Path) -> io::Result<Vec<&OsStr>> {
     let names = path.components().filter(|part| *part != Component::CurDir).map(|part| match part {
         Component::Normal(name) => Ok(name),
         _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "the path must be relative and without `..`")),
@@ -66,7 +66,7 @@ fn open_folder(tree: &OwnedFd, names: &[&OsStr], owner: (u32, u32)) -> io::Resul
     Ok(folder)
 }
 
-fn set_attributes(file: &OwnedFd, (uid, gid): (u32, u32), mode: u32) -> io::Result<()> {
+pub fn set_attributes(file: &OwnedFd, (uid, gid): (u32, u32), mode: u32) -> io::Result<()> {
     fchown(file, Some(uid), Some(gid))?;
     Ok(fchmod(file, Mode::from_raw_mode(mode & 0o777))?)
 }

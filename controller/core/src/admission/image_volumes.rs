@@ -1,0 +1,183 @@
+//! Decides what the `VOLUME`s of an image become, so that no stop deletes what a service has written there.
+
+use std::collections::BTreeMap;
+
+use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, OnNewImage, VolumeMount, is_within};
+use bellows_types::app::names::{dashed, shortened};
+use bellows_types::{AppSpec, Bytes, NodeId};
+
+use super::upgrade::require_latest;
+use crate::context::ClusterView;
+use crate::model::command::{KeptFiles, Refusal};
+use crate::model::volumes::{key_in_command, volume_keys};
+use crate::model::{App, Model, object_key};
+use crate::request::ImageVolumeNames;
+
+/// Images declare these only to get a fast or writable folder. A volume would cost them their rolling releases.
+const TEMPORARY_FOLDERS: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/var/run"];
+
+/// Gives a service with at most one replica its volumes, and refuses a larger one that does not declare these folders.
+///
+/// Returns the new volumes that get the files of a running replica.
+pub(super) fn complete(
+    view: &ClusterView<'_>,
+    spec: &mut AppSpec,
+    folders: &[String],
+    names: Option<&ImageVolumeNames>,
+) -> Result<Option<KeptFiles>, Refusal> {
+    if spec.job().is_some() {
+        return Ok(None);
+    }
+    let current = view.model.app_named(spec).map(|app| &*app.current.spec);
+    // They stay when a new image no longer has their `VOLUME`.
+    let added_before = current.into_iter().flat_map(|current| {
+        current.volumes().iter().filter(move |mount| is_for_image(current, mount)).map(move |mount| (current, mount))
+    });
+    let added_before: Vec<_> = added_before.collect();
+    added_before.iter().try_for_each(|(_, mount)| check_not_replaced(view.model, spec, mount))?;
+    let mut paths: Vec<String> = added_before.iter().map(|(_, mount)| mount.path.clone()).collect();
+    paths.retain(|path| !spec.declares_folder(path));
+
+    let missing = undeclared(spec, folders);
+    if spec.most_replicas() > 1 {
+        // Until the upgrade is complete, the file could not say `disposable`.
+        let first = paths.first().or(missing.first().filter(|_| view.model.group.stores_new_data()));
+        return first.map_or(Ok(None), |path| Err(needs_choice(spec, path)));
+    }
+
+    // The order must not depend on the app's past, or the next `apply` would be a change.
+    let is_new = |path: &String| !paths.iter().any(|kept| is_within(path, kept));
+    let new: Vec<String> = missing.into_iter().filter(is_new).collect();
+    paths.extend(new);
+    paths.sort();
+    for path in paths {
+        let (mount, size) = volume_for(view.model, spec, &path, names);
+        match added_before.iter().find(|(_, earlier)| earlier.path == path) {
+            Some((current, earlier)) => spec.add_volume(
+                (*earlier).clone(),
+                declared_size(names, &mount).unwrap_or(current.volume_size(&earlier.name)),
+            ),
+            None => spec.add_volume(mount, size),
+        }
+    }
+    files_to_keep(view, spec, folders)
+}
+
+/// Lets an earlier revision keep the volumes that were added since, as an `apply` of its file would.
+pub(super) fn keep_in_rollback(view: &ClusterView<'_>, spec: &mut AppSpec) -> Result<(), Refusal> {
+    if spec.most_replicas() > 1 { Ok(()) } else { complete(view, spec, &[], None).map(drop) }
+}
+
+/// Returns the folders that the spec does not declare, without those that lie within others of them.
+pub(super) fn undeclared(spec: &AppSpec, folders: &[String]) -> Vec<String> {
+    let mut found: Vec<String> = Vec::new();
+    for folder in folders {
+        let is_temporary = TEMPORARY_FOLDERS.contains(&folder.as_str()) && !spec.template.main.options.read_only;
+        if !is_temporary && !spec.declares_folder(folder) && !found.iter().any(|outer| is_within(folder, outer)) {
+            found.push(folder.clone());
+        }
+    }
+    found
+}
+
+/// Returns a new volume with its size. Without `names`, the spec is from an app file.
+pub(super) fn volume_for(
+    model: &Model,
+    spec: &AppSpec,
+    path: &str,
+    names: Option<&ImageVolumeNames>,
+) -> (VolumeMount, Bytes) {
+    let name = volume_name(names.map_or(&spec.name, |names| &names.prefix), path);
+    let stops = names.is_none() && model.group.stores_new_data();
+    let on_new_image = if stops { OnNewImage::Stop } else { OnNewImage::Keep };
+    let mount = VolumeMount { name, path: path.to_owned(), on_new_image, ..VolumeMount::default() };
+    let size = declared_size(names, &mount).unwrap_or(Bytes(DEFAULT_VOLUME_BYTES));
+    (mount, size)
+}
+
+fn declared_size(names: Option<&ImageVolumeNames>, mount: &VolumeMount) -> Option<Bytes> {
+    names?.sizes.get(&mount.name).copied()
+}
+
+/// The two dashes keep the name apart from those that files declare.
+fn volume_name(prefix: &str, path: &str) -> String {
+    shortened(format!("{prefix}--{}", dashed(path)).trim_end_matches('-').to_owned())
+}
+
+/// Returns whether the volume has the name that a `VOLUME` at its path gets, from an app file or from a Compose file.
+fn is_for_image(spec: &AppSpec, mount: &VolumeMount) -> bool {
+    let of_compose = spec.template.project.as_ref().and_then(|project| {
+        let project = shortened(dashed(project));
+        Some(format!("{project}-{}", spec.name.strip_prefix(&project)?))
+    });
+    let mut prefixes = [Some(spec.name.clone()), of_compose].into_iter().flatten();
+    !mount.shared && prefixes.any(|prefix| volume_name(&prefix, &mount.path) == mount.name)
+}
+
+/// Refuses an empty volume in place of one that Bellows has added, of which the file's author may not know.
+fn check_not_replaced(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Result<(), Refusal> {
+    let covering = spec.volumes().iter().filter(|mount| is_within(&earlier.path, &mount.path));
+    let Some(mount) = covering.max_by_key(|mount| mount.path.len()) else { return Ok(()) };
+    let key = object_key(&spec.tenant, &mount.name);
+    if model.volumes.contains_key(&key) || spec.disposable.contains(&earlier.path) {
+        return Ok(());
+    }
+    let VolumeMount { name, path, .. } = earlier;
+    Err(Refusal::Conflict(format!(
+        "the data of {path} is in volume {name}, and the new volume {} would start without it. To keep the data, mount a \
+         volume with `name: {name}` at {path}. To start empty, first run `bellows volume fill {} FOLDER` with an empty folder",
+        mount.name,
+        key_in_command(&key),
+    )))
+}
+
+/// Refuses a second replica of an app that has got a volume for its image.
+pub(super) fn check_count(model: &Model, tenant: &str, name: &str, replicas: u32) -> Result<(), Refusal> {
+    let Some(app) = model.find_app(tenant, name).ok().filter(|_| replicas > 1) else { return Ok(()) };
+    let spec = &app.current.spec;
+    spec.volumes()
+        .iter()
+        .find(|mount| is_for_image(spec, mount))
+        .map_or(Ok(()), |mount| Err(needs_choice(spec, &mount.path)))
+}
+
+fn needs_choice(spec: &AppSpec, path: &str) -> Refusal {
+    let place = if spec.template.project.is_some() { " (in a Compose file, under `x-bellows`)" } else { "" };
+    Refusal::BadSpec(format!(
+        "image {} keeps data in {path}, so its file must say what that folder is before {} gets several replicas:\n  \
+         data of one program, such as a database: keep one replica, and it has a volume\n  \
+         files that each replica may lose: add `disposable: [{path}]`{place}, or a `tmpfs`\n  \
+         files that all replicas write at once, such as uploads: declare the folder in `volumes`",
+        spec.template.main.image, spec.name,
+    ))
+}
+
+/// Returns the record that new volumes get the files of the app's replica, which has written them into its layer.
+fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> Result<Option<KeptFiles>, Refusal> {
+    let Some(app) = view.model.app_named(spec).filter(|app| app.wanted <= 1) else { return Ok(None) };
+    let unsaved = undeclared(&app.serving().spec, folders);
+    let is_needed = |(key, mount): &(String, &VolumeMount)| {
+        !view.model.volumes.contains_key(key)
+            && !mount.shared
+            && unsaved.iter().any(|folder| is_within(folder, &mount.path) || is_within(&mount.path, folder))
+    };
+    let needed: Vec<_> = volume_keys(spec).zip(spec.volumes()).filter(is_needed).collect();
+    let Some((_, first)) = needed.first() else { return Ok(None) };
+    let Some(node) = node_with_files(view, app)? else { return Ok(None) };
+    require_latest(view.model, &format!("keeping the files of {} in a volume", first.path))?;
+    let volumes = needed.into_iter().map(|(key, _)| (key, node)).collect();
+    Ok(Some(KeptFiles { app: app.id, generation: app.generation, revisions: BTreeMap::new(), volumes }))
+}
+
+/// Returns the node of the app's oldest replica, or `None` if it has none.
+pub(super) fn node_with_files(view: &ClusterView<'_>, app: &App) -> Result<Option<NodeId>, Refusal> {
+    let replicas = view.replicas_of(app.id).map(|(_, replica)| replica);
+    let oldest = replicas.filter(|one| one.ownership.counts() && !view.is_gone(one.node)).min_by_key(|one| one.id);
+    if oldest.is_none() && view.may_miss_replicas() {
+        let name = &app.current.spec.name;
+        return Err(Refusal::Conflict(format!(
+            "a node that may have files of app {name} has not reported yet; retry in a few seconds"
+        )));
+    }
+    Ok(oldest.map(|replica| replica.node))
+}

@@ -1,0 +1,239 @@
+//! What the `VOLUME`s of an image become, for new apps and for those that an earlier release has stored.
+
+use bellows_core::Config;
+use bellows_core::input::{ImageVolumeNames, Input, Request};
+use bellows_core::model::command::Outcome;
+use bellows_core::rules::Rules;
+use bellows_core::task::{Task, TaskResult};
+use bellows_core::view::settled::Settled;
+use bellows_types::app::mounts::{OnNewImage, TmpfsMount, VolumeMount};
+use bellows_types::app::{AppKind, AppSpec, Scale, ScalingPolicy};
+use bellows_types::feature_level::LATEST;
+use bellows_types::volume::{HeldVolume, StoppedFolder, VolumeFileState};
+use bellows_types::{Bytes, Millis, NodeId};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, elastic, resources};
+
+const A_WHILE: Millis = Millis(20_000);
+
+fn before_the_upgrade() -> TestCluster {
+    let mut cluster = TestCluster::with_rules(Config::default(), Rules::default());
+    for name in ["n1", "n2"] {
+        cluster.join(name, resources(4_000, 4_096), Default::default());
+    }
+    cluster.run(A_WHILE);
+    cluster
+}
+
+fn cluster() -> TestCluster {
+    let mut cluster = before_the_upgrade();
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    cluster
+}
+
+fn with_folders(spec: AppSpec, folders: &[&str]) -> Request {
+    let mut request = apply(spec);
+    if let Request::Apply { apps, .. } = &mut request {
+        apps[0].image.folders = folders.iter().map(|folder| (*folder).to_owned()).collect();
+    }
+    request
+}
+
+fn stored(cluster: &TestCluster, name: &str) -> AppSpec {
+    *cluster.core.model().apps[&cluster.app(name)].current.spec.clone()
+}
+
+fn volumes(cluster: &TestCluster, name: &str) -> Vec<String> {
+    stored(cluster, name).volumes().iter().map(|mount| format!("{}:{}", mount.name, mount.path)).collect()
+}
+
+#[track_caller]
+fn refuse(cluster: &mut TestCluster, request: Request, words: &str) {
+    let outcome = cluster.request(request);
+    assert!(matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains(words)), "{outcome:?}");
+}
+
+fn scale(name: &str, replicas: u32) -> Request {
+    Request::Scale { tenant: "default".to_owned(), name: name.to_owned(), replicas, expected: None }
+}
+
+fn revise(name: &str, roll_back_to: Option<u32>) -> Request {
+    Request::Revise { tenant: "default".to_owned(), name: name.to_owned(), roll_back_to }
+}
+
+fn complete(cluster: &mut TestCluster, name: &str) {
+    let (app, generation) = (cluster.app(name), cluster.generation(name));
+    cluster.accept(Request::CompleteStoredApp { app, generation, folders: vec!["/data".to_owned()] });
+    cluster.run(A_WHILE);
+}
+
+fn deploy(cluster: &mut TestCluster, request: Request) {
+    cluster.accept(request);
+    cluster.run(A_WHILE);
+}
+
+/// Answers the only call as an agent would. Returns its node and the folder that it names.
+fn create_volume(cluster: &mut TestCluster) -> (NodeId, Option<StoppedFolder>) {
+    assert_eq!(cluster.tasks.len(), 1, "{:?}", cluster.tasks);
+    let Some((id, Task::Volume { node, label, files_of, .. })) = cluster.tasks.pop_first() else { panic!("no call") };
+    let agent = cluster.agents.get_mut(&node).expect("it joined");
+    let (state, size) = (VolumeFileState::Active, Bytes(4 << 30));
+    agent.facts.volumes.files.push(HeldVolume { label, state, size, usage: None, problem: None });
+    let (session, report) = (agent.session.expect("it is connected"), agent.facts.volumes.clone());
+    cluster.step(Input::Volumes { node, session, report });
+    cluster.step(Input::TaskEnded { id, result: TaskResult::Done });
+    cluster.run(A_WHILE);
+    (node, files_of)
+}
+
+#[test]
+fn a_service_with_at_most_one_replica_gets_a_volume_for_each_folder_that_it_does_not_declare() {
+    let mut cluster = cluster();
+    let folders = ["/cache", "/data", "/data/inner", "/fast", "/tmp", "/var/lib/My_DB"];
+    let mut db = app("db", 1);
+    db.disposable = vec!["/cache".to_owned()];
+    db.template.main.mounts.tmpfs.push(TmpfsMount { path: "/fast".to_owned(), size_bytes: 1 << 20 });
+    cluster.accept(with_folders(db.clone(), &folders));
+    assert_eq!(volumes(&cluster, "db"), ["db--data:/data", "db--var-lib-my-db:/var/lib/My_DB"]);
+    assert_eq!(stored(&cluster, "db").volumes()[0].on_new_image, OnNewImage::Stop);
+    for folders in [&folders[..], &[]] {
+        let again = cluster.request(with_folders(db.clone(), folders));
+        assert!(matches!(again, Some(Outcome::App { changed: false, .. })), "{again:?}");
+    }
+
+    let policy = Scale::Auto(elastic(0, 1, A_WHILE, vec![ScalingPolicy::Concurrency { target: 1 }]).into());
+    let mut request = with_folders(AppSpec { scale: policy, ..app("wiki", 1) }, &["/data"]);
+    if let Request::Apply { apps, .. } = &mut request {
+        let sizes = [("shop--wiki--data".to_owned(), Bytes(1 << 30))].into();
+        apps[0].image_volumes = Some(ImageVolumeNames { prefix: "shop--wiki".to_owned(), sizes });
+    }
+    cluster.accept(request);
+    let wiki = stored(&cluster, "wiki");
+    assert_eq!(
+        (wiki.volume_size("shop--wiki--data"), wiki.volumes()[0].on_new_image),
+        (Bytes(1 << 30), OnNewImage::Keep)
+    );
+
+    let job = app("job", 0).with_ports(Vec::new()).with_template(|template| template.kind = AppKind::Job);
+    cluster.accept(with_folders(job, &["/data"]));
+    assert_eq!(volumes(&cluster, "job"), [""; 0]);
+}
+
+#[test]
+fn several_replicas_need_a_choice() {
+    let mut cluster = cluster();
+    refuse(&mut cluster, with_folders(app("web", 2), &["/data"]), "`disposable: [/data]`");
+    cluster.accept(with_folders(app("web", 1), &["/data"]));
+    refuse(&mut cluster, scale("web", 2), "`disposable: [/data]`");
+    refuse(&mut cluster, with_folders(app("web", 2), &[]), "`disposable: [/data]`");
+
+    cluster.accept(with_folders(AppSpec { disposable: vec!["/data".to_owned()], ..app("web", 2) }, &["/data"]));
+    cluster.accept(scale("web", 3));
+    assert!(cluster.core.model().volumes.contains_key("default/web--data"), "only a removal deletes it");
+}
+
+#[test]
+fn a_new_volume_does_not_hide_one_that_was_added_for_the_image() {
+    let mut cluster = cluster();
+    cluster.accept(with_folders(app("db", 1), &["/data"]));
+    let named = |name: &str| {
+        let mut spec = app("db", 1);
+        spec.add_volume(
+            VolumeMount { name: name.to_owned(), path: "/data".to_owned(), ..Default::default() },
+            Bytes(8 << 30),
+        );
+        with_folders(spec, &["/data"])
+    };
+    refuse(&mut cluster, named("own"), "`name: db--data`");
+    cluster.accept(named("db--data"));
+}
+
+#[test]
+fn a_stored_app_gets_its_volume_from_its_replica_when_that_has_stopped() {
+    let mut cluster = before_the_upgrade();
+    deploy(&mut cluster, apply(app("wiki", 1).with_image("wiki:1")));
+    deploy(&mut cluster, apply(app("wiki", 1)));
+    refuse(&mut cluster, with_folders(app("wiki", 1), &["/data"]), "finish the upgrade");
+    let running = cluster.running(cluster.app("wiki"));
+    let home = cluster.core.view().locate(running[0]).expect("it runs").1;
+
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    complete(&mut cluster, "wiki");
+    deploy(&mut cluster, with_folders(app("wiki", 1), &["/data"]));
+    assert_eq!((cluster.running(cluster.app("wiki")), cluster.tasks.len()), (running.clone(), 0));
+    assert_eq!(cluster.core.view().settled(cluster.app("wiki"), cluster.generation("wiki")), Settled::Yes);
+
+    deploy(&mut cluster, revise("wiki", Some(1)));
+    assert_eq!(volumes(&cluster, "wiki"), ["wiki--data:/data"]);
+    let id = *cluster.tasks.keys().next().expect("the copy");
+    cluster.tasks.clear();
+    cluster.step(Input::TaskEnded { id, result: TaskResult::Failed("the disk is full".to_owned()) });
+    cluster.elect_leader();
+    cluster.run(A_WHILE);
+    assert_eq!(cluster.running(cluster.app("wiki")), [], "the successor waits");
+    assert!(cluster.agents[&home].replicas.contains_key(&running[0]), "an acknowledgement would delete the layer");
+
+    let folder = StoppedFolder { app: cluster.app("wiki"), path: "/data".to_owned() };
+    assert_eq!(create_volume(&mut cluster), (home, Some(folder)));
+    assert_eq!(cluster.running(cluster.app("wiki")).len(), 1);
+    assert!(!cluster.agents[&home].replicas.contains_key(&running[0]));
+}
+
+#[test]
+fn a_rollback_keeps_a_volume_that_a_later_image_has_brought() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, with_folders(app("wiki", 1), &[]));
+    let next = app("wiki", 1).with_template(|template| template.main.args = vec!["2".to_owned()]);
+    deploy(&mut cluster, with_folders(next, &["/data"]));
+    create_volume(&mut cluster);
+
+    deploy(&mut cluster, revise("wiki", Some(1)));
+    assert!(stored(&cluster, "wiki").template.main.args.is_empty());
+    assert_eq!(volumes(&cluster, "wiki"), ["wiki--data:/data"]);
+}
+
+#[test]
+fn a_replica_is_not_stopped_for_a_rollout_while_its_files_cannot_be_saved() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(app("wiki", 1)));
+    let running = cluster.running(cluster.app("wiki"));
+    cluster.agents.values_mut().for_each(|agent| agent.facts.volumes.room = Bytes(1 << 20));
+    cluster.elect_leader();
+    cluster.run(A_WHILE);
+    complete(&mut cluster, "wiki");
+    deploy(&mut cluster, revise("wiki", None));
+    assert_eq!(cluster.running(cluster.app("wiki")), running);
+}
+
+#[test]
+fn the_upgrade_does_not_replace_a_working_replica_by_a_revision_on_trial() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(app("wiki", 1)));
+    let running = cluster.running(cluster.app("wiki"));
+    cluster.agents.values_mut().for_each(|agent| agent.never_ready = true);
+    deploy(&mut cluster, apply(app("wiki", 1).with_image("broken")));
+    complete(&mut cluster, "wiki");
+    assert_eq!(cluster.running(cluster.app("wiki")), running);
+}
+
+#[test]
+fn stored_apps_with_several_replicas_keep_running_scaling_and_rolling_back() {
+    let mut cluster = before_the_upgrade();
+    deploy(&mut cluster, with_folders(app("web", 3).with_image("web:1"), &["/data"]));
+    deploy(&mut cluster, with_folders(app("web", 3), &["/data"]));
+    let disposable = AppSpec { disposable: vec!["/data".to_owned()], ..app("web", 3) };
+    refuse(&mut cluster, apply(disposable.clone()), "finish the upgrade");
+    let running = cluster.running(cluster.app("web"));
+
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    complete(&mut cluster, "web");
+    deploy(&mut cluster, with_folders(disposable, &["/data"]));
+    assert_eq!(cluster.running(cluster.app("web")), running);
+    deploy(&mut cluster, scale("web", 1));
+    complete(&mut cluster, "web");
+    for request in [scale("web", 4), revise("web", Some(1))] {
+        deploy(&mut cluster, request);
+        assert_eq!(cluster.running(cluster.app("web")).len(), 4);
+    }
+}

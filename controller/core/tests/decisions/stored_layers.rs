@@ -1,0 +1,111 @@
+//! A service that follows Docker returns to its files, which are deleted only when no replica will use them again.
+
+use bellows_core::Config;
+use bellows_core::input::{Input, Request};
+use bellows_core::model::command::NodeState;
+use bellows_core::rules::Rules;
+use bellows_core::task::Task;
+use bellows_types::feature_level::LATEST;
+use bellows_types::volume::StoredLayer;
+use bellows_types::{AppSpec, Millis, NodeId};
+
+use crate::support::TestCluster;
+use crate::support::app::{app, apply, resources};
+
+const A_WHILE: Millis = Millis(20_000);
+
+fn service() -> AppSpec {
+    app("blog", 1).with_template(|template| {
+        template.like_docker = Some(Box::default());
+        template.main.limits.scratch_on_disk = true;
+    })
+}
+
+/// Returns the node of the service, whose agent has reported its layer.
+fn cluster() -> (TestCluster, NodeId) {
+    let mut cluster = TestCluster::with_rules(Config::default(), Rules::default());
+    for name in ["n1", "n2"] {
+        cluster.join(name, resources(4_000, 1_024), [("name".to_owned(), name.to_owned())].into());
+    }
+    cluster.run(A_WHILE);
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    deploy(&mut cluster, apply(service()));
+
+    let node = nodes(&cluster)[0];
+    let part = cluster.core.model().apps[&cluster.app("blog")].current.spec.layer_spec().expect("it follows Docker");
+    let layer = StoredLayer { app: cluster.app("blog"), digest: (cluster.core.rules().spec_digest)(&part) };
+    let agent = cluster.agents.get_mut(&node).expect("it joined");
+    agent.facts.volumes.layers.push(layer);
+    let (session, report) = (agent.session.expect("it is connected"), agent.facts.volumes.clone());
+    cluster.step(Input::Volumes { node, session, report });
+    (cluster, node)
+}
+
+fn deploy(cluster: &mut TestCluster, request: Request) {
+    cluster.accept(request);
+    cluster.run(A_WHILE);
+}
+
+fn nodes(cluster: &TestCluster) -> Vec<NodeId> {
+    let running = cluster.running(cluster.app("blog")).into_iter();
+    running.filter_map(|id| cluster.core.view().locate(id)).map(|(_, node)| node).collect()
+}
+
+fn set_stopped(is_stopped: bool) -> Request {
+    Request::SetStopped { tenant: "default".to_owned(), name: "blog".to_owned(), is_stopped }
+}
+
+fn is_deleted(cluster: &TestCluster) -> bool {
+    cluster.tasks.values().any(|task| matches!(task, Task::DeleteLayer { .. }))
+}
+
+#[test]
+fn a_restart_stops_the_replica_before_the_next_one_starts_on_its_node() {
+    let (mut cluster, home) = cluster();
+    cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(2_000));
+    for is_one_replica in [false, true] {
+        let before = cluster.running(cluster.app("blog"));
+        cluster.accept(match is_one_replica {
+            true => Request::RestartReplica { id: before[0] },
+            false => Request::Revise { tenant: "default".to_owned(), name: "blog".to_owned(), roll_back_to: None },
+        });
+        for _ in 0..200 {
+            cluster.run(Millis(100));
+            assert!(cluster.running(cluster.app("blog")).len() <= 1);
+        }
+        assert_ne!(cluster.running(cluster.app("blog")), before);
+        assert_eq!((nodes(&cluster), is_deleted(&cluster)), (vec![home], false));
+    }
+}
+
+#[test]
+fn a_stopped_service_waits_for_the_node_of_its_files_unless_that_is_cordoned() {
+    let (mut cluster, home) = cluster();
+    let name = cluster.core.model().node_name(home).into_owned();
+    deploy(&mut cluster, set_stopped(true));
+    let mut filler = app("filler", 1).with_resources(resources(100, 1_000));
+    let (operator, values) = (bellows_types::app::ConstraintOperator::In, vec![name.clone()]);
+    filler.constraints.push(bellows_types::app::Constraint { label: "name".to_owned(), operator, values });
+    deploy(&mut cluster, apply(AppSpec { priority: 1, ..filler }));
+    cluster.elect_leader();
+    deploy(&mut cluster, set_stopped(false));
+    assert_eq!((nodes(&cluster), is_deleted(&cluster)), (vec![], false));
+
+    deploy(&mut cluster, Request::SetNodeState { node: name, state: NodeState::Cordoned });
+    assert_eq!((nodes(&cluster).len(), is_deleted(&cluster)), (1, true));
+}
+
+#[test]
+fn the_files_stay_until_another_template_works_or_the_app_is_removed() {
+    let (mut failing, _) = cluster();
+    failing.agents.values_mut().for_each(|agent| agent.never_ready = true);
+    deploy(&mut failing, apply(service().with_image("broken")));
+    assert!(!is_deleted(&failing));
+
+    let removal = Request::Remove { tenant: "default".to_owned(), name: "blog".to_owned(), expected: None };
+    for request in [apply(service().with_image("next")), removal] {
+        let (mut cluster, _) = cluster();
+        deploy(&mut cluster, request);
+        assert!(is_deleted(&cluster));
+    }
+}

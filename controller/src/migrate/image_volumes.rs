@@ -1,0 +1,87 @@
+//! Reads the `VOLUME`s of stored apps for the core, which gives these apps what `apply` gives them today.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bellows_core::Core;
+use bellows_core::input::{Request, Requester};
+use bellows_types::{AppId, Generation, ManifestDigests};
+use tonic::Status;
+
+use crate::services::Services;
+use crate::status::accepted;
+
+/// Until it runs after an upgrade, a stop still deletes these files.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// For apps that have failed, such as for lack of disk space.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+struct StoredService {
+    id: AppId,
+    generation: Generation,
+    name: String,
+    images: Vec<ManifestDigests>,
+}
+
+/// Returns when all apps are complete. At the latest feature level, admission completes each further one.
+pub(crate) async fn complete_stored_apps(services: Services) {
+    let mut complete = BTreeSet::new();
+    let mut reported = BTreeSet::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if !services.driver.leads() || !services.peers.group().stores_new_data() {
+            continue;
+        }
+        // It fails if this controller has just lost its leadership.
+        let Ok(stored) = services.driver.read(stored_services).await else { continue };
+        let mut folders = BTreeMap::new();
+        for app in stored.iter().filter(|app| !complete.contains(&app.id)).collect::<Vec<_>>() {
+            match complete_app(&services, app, &mut folders).await {
+                Ok(()) => drop(complete.insert(app.id)),
+                Err(status) if reported.insert((app.id, status.message().to_owned())) => {
+                    tracing::warn!(app = app.name, cause = status.message(), "cannot add volumes for its image yet");
+                }
+                Err(_) => {}
+            }
+        }
+        if stored.iter().all(|app| complete.contains(&app.id)) {
+            return;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn stored_services(core: &Core) -> Vec<StoredService> {
+    let services = core.model().apps.values().filter(|app| app.run.is_none() && app.current.spec.job().is_none());
+    let stored = services.map(|app| StoredService {
+        id: app.id,
+        generation: app.generation,
+        name: format!("{}/{}", app.current.spec.tenant, app.current.spec.name),
+        images: app
+            .active_specs()
+            .map(|spec| spec.template.main.image_manifests.to_digests(&spec.template.main.image_digest))
+            .collect(),
+    });
+    stored.collect()
+}
+
+/// `known` has the folders of the images that were read, or `None` if that has failed.
+async fn complete_app(
+    services: &Services,
+    app: &StoredService,
+    known: &mut BTreeMap<ManifestDigests, Option<Vec<String>>>,
+) -> Result<(), Status> {
+    let mut folders = BTreeSet::new();
+    for image in &app.images {
+        if !known.contains_key(image) {
+            known.insert(image.clone(), services.images.facts(image).await.map(|facts| facts.folders));
+        }
+        folders.extend(known[image].clone().ok_or_else(|| Status::not_found("no controller has the image's config"))?);
+    }
+    if folders.is_empty() {
+        return Ok(());
+    }
+    let request =
+        Request::CompleteStoredApp { app: app.id, generation: app.generation, folders: folders.into_iter().collect() };
+    accepted(services.driver.request(Requester::Controller("the leader".to_owned()), "", request).await?).map(drop)
+}

@@ -1,0 +1,307 @@
+//! Writes the changes of a source folder into a volume in which containers write too.
+//!
+//! A manifest in the volume lists what was written. An entry that the source has not changed since is left alone,
+//! whatever the containers did with it. Nothing that they wrote is deleted: if it is in the way, it is renamed.
+//!
+//! Containers may use the volume meanwhile, and this runs as the host's root. It therefore follows no link in the volume.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Uid};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::populate::{PopulateLock, image_folder, is_empty, open_folder, path_of};
+use super::{OpenVolume, tree_copy};
+use crate::mount_spec::{MountedEntry, MountedEntryKind};
+use crate::mounted_folder::{self, set_attributes};
+
+const MANIFEST: &str = ".bellows-source";
+/// A file is written under this name, and then renamed.
+const UNFINISHED: &str = ".bellows-source.new";
+/// A container can replace the manifest. A real one of this size has about a million entries.
+const MAX_MANIFEST_BYTES: u64 = 256 << 20;
+/// The content of a folder.
+const FOLDER: &str = "folder";
+
+/// The folder whose files a volume gets.
+#[derive(Clone, Copy, Debug)]
+pub enum VolumeSource<'a> {
+    /// Folders come before their entries.
+    Entries(&'a [MountedEntry]),
+    /// `id` names the image's content, so that its files are read only once.
+    Image { root: &'a Path, id: &'a str, path: &'a Path },
+}
+
+#[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
+struct Manifest {
+    /// By app, the id of the image that it has written last.
+    images: BTreeMap<String, String>,
+    /// By path.
+    entries: BTreeMap<String, WrittenEntry>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct WrittenEntry {
+    /// See [`content_of`].
+    content: String,
+    mode: u32,
+    /// Apps with different sources can share a volume. Only this one deletes the entry.
+    app: String,
+}
+
+struct SourceEntry<'a> {
+    path: PathBuf,
+    kind: SourceKind<'a>,
+    mode: u32,
+    /// `None`: that of its folder in the volume.
+    owner: Option<(u32, u32)>,
+}
+
+enum SourceKind<'a> {
+    Folder,
+    Bytes(&'a [u8]),
+    File(PathBuf),
+    Link(PathBuf),
+}
+
+impl OpenVolume {
+    /// Writes what has changed in the source since the last call. An empty volume goes to `owner`.
+    pub fn update_from(&self, source: VolumeSource<'_>, app: &str, owner: (u32, u32)) -> io::Result<()> {
+        let _lock = PopulateLock::acquire(&self.device.path);
+        let before = self.read_manifest()?;
+        let mut manifest = before.clone();
+        let folder;
+        let entries = match source {
+            VolumeSource::Entries(entries) => entries.iter().map(SourceEntry::declared).collect(),
+            VolumeSource::Image { id, .. } if manifest.images.get(app).is_some_and(|last| last == id) => return Ok(()),
+            VolumeSource::Image { root, id, path } => {
+                manifest.images.insert(app.to_owned(), id.to_owned());
+                folder = image_folder(root, path)?;
+                folder.as_ref().map_or(Ok(Vec::new()), |folder| SourceEntry::all_in(&path_of(folder)))?
+            }
+        };
+        if is_empty(&self.root)? {
+            let own = entries.iter().find(|entry| entry.is_top()).and_then(|top| top.owner);
+            set_attributes(&self.root, own.unwrap_or(owner), 0o755)?;
+        }
+
+        let mut removed = before.entries.clone();
+        for entry in entries.iter().filter(|entry| !entry.is_top() && entry.path != Path::new(MANIFEST)) {
+            let path = entry.path.to_string_lossy().into_owned();
+            let (old, content) = (removed.remove(&path), entry.content()?);
+            if old.as_ref().is_none_or(|old| old.content != content || old.mode != entry.mode) {
+                let known = [old.as_ref().map(|old| &*old.content), Some(&*content)];
+                self.write_entry(entry, known).map_err(|error| explain(&path, &error))?;
+                manifest.entries.insert(path, WrittenEntry { content, mode: entry.mode, app: app.to_owned() });
+            }
+        }
+        // In this order, a folder comes after its entries.
+        for (path, old) in removed.iter().rev().filter(|(_, old)| old.app == app) {
+            self.remove_if_unchanged(Path::new(path), old).map_err(|error| explain(path, &error))?;
+            manifest.entries.remove(path);
+        }
+        if manifest == before { Ok(()) } else { self.write_manifest(&manifest) }
+    }
+
+    /// Without a valid manifest, all entries count as new.
+    fn read_manifest(&self) -> io::Result<Manifest> {
+        let Some(file) = open_file(&self.root, MANIFEST.as_ref())? else { return Ok(Manifest::default()) };
+        match serde_json::from_reader(BufReader::new(file.take(MAX_MANIFEST_BYTES))) {
+            Err(error) if error.is_io() => Err(error.into()),
+            parsed => Ok(parsed.unwrap_or_default()),
+        }
+    }
+
+    /// The files reach the disk first, so that the manifest never lists one that a crash has lost.
+    fn write_manifest(&self, manifest: &Manifest) -> io::Result<()> {
+        let text = serde_json::to_vec(manifest)?;
+        let entry = SourceEntry { path: MANIFEST.into(), kind: SourceKind::Bytes(&text), mode: 0o644, owner: None };
+        entry.write_unfinished(&self.root)?;
+        rustix::fs::syncfs(&self.root)?;
+        Ok(rustix::fs::renameat(&self.root, UNFINISHED, &self.root, MANIFEST)?)
+    }
+
+    /// An existing entry is overwritten only if it has one of the `known` contents.
+    fn write_entry(&self, entry: &SourceEntry<'_>, known: [Option<&str>; 2]) -> io::Result<()> {
+        let names = mounted_folder::names(&entry.path)?;
+        let Some((name, above)) = names.split_last() else { return Ok(()) };
+        let mut parent = self.root.try_clone()?;
+        for folder in above {
+            parent = provide_folder(&parent, folder, 0o755, None)?;
+        }
+        if matches!(entry.kind, SourceKind::Folder) {
+            return provide_folder(&parent, name, entry.mode, entry.owner).map(drop);
+        }
+        entry.write_unfinished(&parent)?;
+        if content_of(&parent, name)?.is_some_and(|found| found == FOLDER || !known.contains(&Some(&found))) {
+            set_aside(&parent, name)?;
+        }
+        Ok(rustix::fs::renameat(&parent, UNFINISHED, &parent, *name)?)
+    }
+
+    fn remove_if_unchanged(&self, path: &Path, written: &WrittenEntry) -> io::Result<()> {
+        let Some((above, name)) = path.parent().zip(path.file_name()) else { return Ok(()) };
+        let (flags, within) = (OFlags::DIRECTORY | OFlags::CLOEXEC, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
+        let parent = match rustix::fs::openat2(&self.root, Path::new(".").join(above), flags, Mode::empty(), within) {
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV) => return Ok(()),
+            opened => opened?,
+        };
+        if content_of(&parent, name)?.as_ref() != Some(&written.content) {
+            return Ok(());
+        }
+        let kind = if written.content == FOLDER { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        match rustix::fs::unlinkat(&parent, name, kind) {
+            Ok(()) | Err(Errno::NOTEMPTY) => Ok(()),
+            Err(errno) => Err(errno.into()),
+        }
+    }
+}
+
+impl<'a> SourceEntry<'a> {
+    fn declared(entry: &'a MountedEntry) -> Self {
+        let (kind, mode) = match &entry.kind {
+            MountedEntryKind::Folder { mode } => (SourceKind::Folder, *mode),
+            MountedEntryKind::File { content, mode } => (SourceKind::Bytes(content), *mode),
+            MountedEntryKind::Link { target } => (SourceKind::Link(target.clone()), 0),
+        };
+        Self { path: entry.path.clone(), kind, mode, owner: None }
+    }
+
+    /// An image's files belong to root unless its author chose an owner, so only other owners are kept.
+    fn all_in(top: &Path) -> io::Result<Vec<Self>> {
+        let mut entries = Vec::new();
+        for (path, found) in [(PathBuf::from("."), fs::metadata(top)?)].into_iter().chain(tree_copy::list_tree(top)?) {
+            let kind = match found.file_type() {
+                kind if kind.is_dir() => SourceKind::Folder,
+                kind if kind.is_file() => SourceKind::File(top.join(&path)),
+                kind if kind.is_symlink() => SourceKind::Link(fs::read_link(top.join(&path))?),
+                _ => continue,
+            };
+            let owner = (found.uid() != 0).then(|| (found.uid(), found.gid()));
+            entries.push(Self { path, kind, mode: found.mode() & 0o777, owner });
+        }
+        Ok(entries)
+    }
+
+    fn is_top(&self) -> bool {
+        self.path == Path::new(".")
+    }
+
+    /// As [`content_of`].
+    fn content(&self) -> io::Result<String> {
+        match &self.kind {
+            SourceKind::Folder => Ok(FOLDER.to_owned()),
+            SourceKind::Bytes(bytes) => checksum(*bytes),
+            SourceKind::File(path) => checksum(File::open(path)?),
+            SourceKind::Link(target) => Ok(format!("link {}", target.display())),
+        }
+    }
+
+    /// Creates a file or a link under the name [`UNFINISHED`].
+    fn write_unfinished(&self, parent: &OwnedFd) -> io::Result<()> {
+        match rustix::fs::unlinkat(parent, UNFINISHED, AtFlags::empty()) {
+            Ok(()) | Err(Errno::NOENT) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+        let owner = self.owner.map_or_else(|| owner_of(parent), Ok)?;
+        let mut content: Box<dyn Read> = match &self.kind {
+            SourceKind::Folder => return Err(io::ErrorKind::IsADirectory.into()),
+            SourceKind::Bytes(bytes) => Box::new(*bytes),
+            SourceKind::File(path) => Box::new(File::open(path)?),
+            SourceKind::Link(target) => {
+                rustix::fs::symlinkat(target, parent, UNFINISHED)?;
+                let (user, group) = (Some(Uid::from_raw(owner.0)), Some(Gid::from_raw(owner.1)));
+                return Ok(rustix::fs::chownat(parent, UNFINISHED, user, group, AtFlags::SYMLINK_NOFOLLOW)?);
+            }
+        };
+        let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
+        let mut file = File::from(rustix::fs::openat(parent, UNFINISHED, flags, Mode::empty())?);
+        io::copy(&mut content, &mut file)?;
+        set_attributes(&file.into(), owner, self.mode)
+    }
+}
+
+/// Opens a folder, or creates it with these attributes.
+fn provide_folder(parent: &OwnedFd, name: &OsStr, mode: u32, owner: Option<(u32, u32)>) -> io::Result<OwnedFd> {
+    if let Some(folder) = open_folder(parent, name)? {
+        return Ok(folder);
+    }
+    set_aside(parent, name)?;
+    rustix::fs::mkdirat(parent, name, Mode::RWXU)?;
+    let folder = open_folder(parent, name)?.ok_or(io::ErrorKind::NotFound)?;
+    set_attributes(&folder, owner.map_or_else(|| owner_of(parent), Ok)?, mode).map(|()| folder)
+}
+
+/// Renames an entry, if there is one, to `.NAME.replaced-1`. Programs that read all files of a folder skip such names.
+fn set_aside(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    // The longest name has 255 bytes.
+    let start = OsStr::from_bytes(&name.as_bytes()[..name.len().min(230)]);
+    for number in 1_u32.. {
+        let aside = OsString::from_iter([".".as_ref(), start, format!(".replaced-{number}").as_ref()]);
+        match rustix::fs::renameat_with(parent, name, parent, aside, RenameFlags::NOREPLACE) {
+            Ok(()) | Err(Errno::NOENT) => break,
+            Err(Errno::EXIST) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the checksum of a file, the target of a link, or [`FOLDER`]. `None` if there is no entry.
+fn content_of(parent: &OwnedFd, name: &OsStr) -> io::Result<Option<String>> {
+    let kind = match rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+        Err(Errno::NOENT) => return Ok(None),
+        found => FileType::from_raw_mode(found?.st_mode),
+    };
+    Ok(Some(match kind {
+        FileType::Directory => FOLDER.to_owned(),
+        FileType::Symlink => format!("link {}", rustix::fs::readlinkat(parent, name, Vec::new())?.to_string_lossy()),
+        _ => open_file(parent, name)?.map(checksum).transpose()?.unwrap_or_default(),
+    }))
+}
+
+/// Returns `None` unless it is a regular file. Opening anything else could block, or reach a device.
+fn open_file(parent: &OwnedFd, name: &OsStr) -> io::Result<Option<File>> {
+    let found = match rustix::fs::openat(parent, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
+    {
+        Err(Errno::NOENT) => return Ok(None),
+        opened => opened?,
+    };
+    let is_file = FileType::from_raw_mode(rustix::fs::fstat(&found)?.st_mode) == FileType::RegularFile;
+    is_file.then(|| File::open(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&found)))).transpose()
+}
+
+fn owner_of(folder: &OwnedFd) -> io::Result<(u32, u32)> {
+    let found = rustix::fs::fstat(folder)?;
+    Ok((found.st_uid, found.st_gid))
+}
+
+pub(super) fn checksum(content: impl Read) -> io::Result<String> {
+    let (mut content, mut sum) = (BufReader::with_capacity(64 << 10, content), Sha256::new());
+    loop {
+        let part = content.fill_buf()?;
+        if part.is_empty() {
+            return Ok(hex::encode(sum.finalize()));
+        }
+        sum.update(part);
+        let length = part.len();
+        content.consume(length);
+    }
+}
+
+fn explain(path: &str, error: &io::Error) -> io::Error {
+    let text = match error.kind() {
+        io::ErrorKind::StorageFull => format!("it has no space for {path:?}; increase its size"),
+        _ => format!("cannot write {path:?}: {error}"),
+    };
+    io::Error::new(error.kind(), text)
+}
