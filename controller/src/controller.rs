@@ -117,6 +117,7 @@ impl Controller {
         controller.spawn(services.history.clone().save_regularly());
         controller.spawn(api::spread_audit_records(services.clone()));
         controller.spawn(services.images.clone().maintain());
+        controller.spawn(crate::group::preflight::record_level(services.peers.clone(), config.state.clone()));
         controller.spawn(crate::migrate::complete_stored_apps(services.clone()));
         controller.spawn(crate::telemetry::sampling::record_samples(services.clone()));
         if joined {

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! version          version of this layout
+//! level            the feature level, once it is the latest
 //! lock             locked exclusively while a controller runs
 //! member.json      this member's id, and the sealed authority
 //! member.key       identifies this member
@@ -24,6 +25,7 @@ use crate::error::{StartError, not_writable};
 use bellows_image::files::{create_private_dir, replace_file};
 
 const LAYOUT: u32 = 2;
+pub(crate) const LEVEL: &str = "level";
 pub(crate) const MEMBER: &str = "member.json";
 pub(crate) const MEMBER_KEY: &str = "member.key";
 pub(crate) const CLUSTER_KEY: &str = "cluster.key";

@@ -1,16 +1,19 @@
 //! The handshake before a start: refuses a rolling upgrade from a cluster that is too old, before anything is written.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_client::{Credential, connect_any, endpoint, mutual_tls, with_scheme};
+use bellows_image::files::replace_file;
 use bellows_proto::operator::node::Liveness;
 use bellows_proto::operator::operator_client::OperatorClient;
 use bellows_proto::operator::{ListMembersRequest, ListNodesRequest};
 use bellows_types::feature_level::{self, PeerTooOld};
 use tonic::Status;
 
-use crate::state_dir::CREDENTIAL;
+use crate::peers::Peers;
+use crate::state_dir::{CREDENTIAL, LEVEL};
 
 /// A controller without a leader answers after 0.8 s.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,11 +22,29 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// Passes if none answers, as after all were stopped. Each peer is checked again when it connects.
 pub async fn check_running_cluster(state: &Path) -> Result<(), PeerTooOld> {
+    // A cluster at the latest level has no older server.
+    if std::fs::read_to_string(state.join(LEVEL)).is_ok_and(|level| level == feature_level::LATEST.to_string()) {
+        return Ok(());
+    }
     let answer = tokio::time::timeout(TIMEOUT, ask(state)).await;
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))).unwrap_or_else(|status| {
         tracing::debug!(cause = status.message(), "the versions of the other servers are not known");
         Ok(())
     })
+}
+
+/// Notes when the cluster has reached the latest level, so that the next start waits for no handshake.
+pub(crate) async fn record_level(peers: Arc<Peers>, state: PathBuf) {
+    let mut changes = peers.changes();
+    while !peers.group().stores_new_data() {
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+    let level = peers.group().feature_level.to_string();
+    if let Err(error) = replace_file(&state.join(LEVEL), level.as_bytes(), 0o600) {
+        tracing::warn!(%error, "cannot note the cluster's feature level; the next start asks the other controllers");
+    }
 }
 
 async fn ask(state: &Path) -> Result<Result<(), PeerTooOld>, Status> {
