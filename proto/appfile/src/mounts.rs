@@ -117,7 +117,7 @@ fn volume() -> ValueFormat<VolumeMount> {
         .describe("Size, reserved on the disk; it can grow, but never shrinks [default: {}]");
     block
         .field("shared", boolean(), |volume| &mut volume.shared)
-        .describe("Whether several replicas, also of other apps, may use it at once [default: false]");
+        .describe("Whether several programs may use it at once, on its node. That damages the files of a database [default: false]");
     block
         .field("read_only", boolean(), |volume| &mut volume.read_only)
         .describe("Keeps this app from changing it [default: false]");

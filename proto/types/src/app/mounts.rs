@@ -276,7 +276,7 @@ impl AppSpec {
             most <= 1 || !self.template.main.mounts.has_one_writer(),
             field,
             problem,
-            "use 1, or set `shared: true` on the volume",
+            "use 1, or keep the data in a database and remove the volume",
         );
     }
 

@@ -113,7 +113,7 @@ impl AppSpec {
         validator.require(!self.ports().is_empty(), "policy.standby", problem, "add `ports`, or remove `standby`");
         if *replicas > 1 && self.template.main.mounts.has_one_writer() {
             let problem = format!("{replicas} replicas cannot use a volume with one writer");
-            validator.reject("policy.standby", problem, "use 1, or set `shared: true` on the volume");
+            validator.reject("policy.standby", problem, "use 1");
         } else if *replicas > bounds.max {
             let problem = format!("standby {replicas} is above max {}, which counts standby replicas", bounds.max);
             validator.reject("policy.standby", problem, "lower standby or raise max");

@@ -303,7 +303,7 @@ pub(super) fn check_replicas(spec: &AppSpec, replicas: u32) -> Result<(), Refusa
     }
     if replicas > 1 && spec.template.main.mounts.has_one_writer() {
         return Err(Refusal::BadSpec(format!(
-            "app {name} has a volume with one writer; use 0 or 1 replicas, or set `shared: true` on the volume"
+            "app {name} has a volume with one writer; use 0 or 1 replicas, or keep its data in a database and remove the volume"
         )));
     }
     if replicas > 1 && may_be_only_writer(spec) {
