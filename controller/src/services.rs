@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellows_proto::node::MemberAddresses;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use crate::admin_credential::AdminCredential;
 use crate::api::Pacer;
@@ -36,6 +36,8 @@ pub(crate) struct Services {
     pub(crate) executables: Arc<NodeExecutables>,
     pub(crate) certificates: CertificateHub,
     pub(crate) addresses: watch::Receiver<MemberAddresses>,
+    /// Held while a request stores a version of a secret. Apps that are applied with one name its number in advance.
+    pub(crate) secret_lock: Arc<Mutex<()>>,
     pub(crate) pacer: Arc<Pacer>,
     pub(crate) admin_credential: Arc<AdminCredential>,
     pub(crate) certificate_life: Duration,

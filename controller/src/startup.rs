@@ -103,6 +103,7 @@ impl ControllerParts {
             admin_credential: admin_credential(config, ports.address.port(), &group),
             certificate_life: config.certificate_life,
             pacer: Default::default(),
+            secret_lock: Default::default(),
             driver: handle,
             identity,
             peers,

@@ -39,7 +39,7 @@ resources:                # reserved for each replica, and its limits
     read_operations: 1000
     write_operations: 200
 
-replicas: 4               # default 1; or `policy`, as in web.yaml and demand.yaml
+replicas: 4               # default 1, or the number of `bellows scale`; or `policy`, as in web.yaml and demand.yaml
 
 ports:                    # a replica is ready when the first port accepts connections
   - name: web
@@ -144,6 +144,7 @@ secrets:
   - {name: tls-key, file: tls.key, signal: HUP}
   - {name: db-password, env: DB_PASSWORD}
   - {name: db-password, env: DB_URL, template: "postgres://web:{secret:url}@db/web"}
+# A shared volume keeps all replicas on its node, so `apply` refuses it together with `spread` and `max_per_node` above.
 volumes: [{name: cache, path: /var/cache/web, size: 1Gi, shared: true, read_only: true, copy: false, on_new_image: update}]
 host_folders: [{source: /srv/media, path: /media, writable: false}]
 tmpfs: [{path: /tmp, size: 16Mi}]

@@ -12,7 +12,9 @@ use crate::ids::{AppId, Leadership, LogIndex, NodeId, ReplicaId, SessionId, Spec
 use crate::model::Model;
 use crate::model::command::Command;
 use crate::model::revocations::Revocation;
-pub use crate::request::{AppRequest, ImageFacts, ImageVolumeNames, Request, Requester, RunRequest};
+pub use crate::request::{
+    AppRequest, ApplyExtras, ImageFacts, ImageVolumeNames, Request, Requester, RunRequest, SecretRequest,
+};
 use crate::task::{TaskId, TaskResult};
 use bellows_types::app::AppSpec;
 use bellows_types::metric_reading::MetricReading;

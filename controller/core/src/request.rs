@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::access::AccessChange;
 use crate::model::acme::AcmeSettings;
 use crate::model::command::{MetricUpdate, NodeState, OverrideRequest};
+use crate::model::disk_quota::PlannedImage;
 use crate::model::group::GroupState;
 use crate::model::secrets::CertificateReading;
 use crate::model::{RegistrySettings, SealedSecret};
@@ -46,6 +47,8 @@ pub enum Request {
         /// Removes the other apps of the same projects, except those with these names.
         #[serde(default)]
         prune_except: Option<BTreeSet<String>>,
+        #[serde(default)]
+        extras: ApplyExtras,
     },
     Revise {
         tenant: String,
@@ -228,6 +231,26 @@ pub struct RunRequest {
     pub deadline: Option<Millis>,
 }
 
+/// What a request stores besides its apps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApplyExtras {
+    /// The secrets of a project, each once.
+    pub secrets: Vec<SecretRequest>,
+    /// For a dry run: the images that the real request would pull first.
+    pub pulls: Vec<PlannedImage>,
+    /// For a dry run: the images that its client would build and load first.
+    pub builds: Vec<PlannedImage>,
+}
+
+/// Has the fields of [`Request::SetSecret`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretRequest {
+    pub key: String,
+    pub value: Option<SealedSecret>,
+    pub fits_variable: bool,
+    pub certificate: CertificateReading,
+}
+
 /// One app of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppRequest {
@@ -237,6 +260,9 @@ pub struct AppRequest {
     pub expected: Option<Generation>,
     /// The app's file declares no memory.
     pub default_memory: bool,
+    /// The app's file has neither `replicas` nor a policy.
+    #[serde(default)]
+    pub default_replicas: bool,
     /// Well-known TCP ports for which the file names no protocol.
     #[serde(default)]
     pub ports_without_protocol: BTreeSet<u32>,
@@ -273,6 +299,7 @@ impl From<AppSpec> for AppRequest {
             spec,
             expected: None,
             default_memory: false,
+            default_replicas: false,
             ports_without_protocol: BTreeSet::new(),
             image: ImageFacts::default(),
             image_volumes: None,
@@ -289,6 +316,7 @@ impl Request {
             unfit_secrets: BTreeSet::new(),
             certificates: BTreeMap::new(),
             prune_except: None,
+            extras: ApplyExtras::default(),
         }
     }
 }

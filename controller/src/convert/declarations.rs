@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_core::model::SealedSecret;
 use bellows_core::model::command::{AdoptedRevision, AppDeclaration, Change, KeptFiles, UnknownNode};
+use bellows_core::model::secrets::NewSecret;
 use bellows_proto::log as wire;
 use bellows_types::wire::{convert_each, required};
 use bellows_types::{AppId, Generation, NodeId, RevisionNumber, SpecDigest};
@@ -27,6 +29,8 @@ pub(super) fn apps_to_log(
     new_volumes: &BTreeMap<String, NodeId>,
     removed: &BTreeSet<AppId>,
     fingerprint: u64,
+    secrets: &[NewSecret],
+    is_rollback: bool,
 ) -> wire::ApplyApps {
     let new_volumes = new_volumes.iter().map(|(key, node)| (key.clone(), node.0)).collect();
     wire::ApplyApps {
@@ -34,6 +38,8 @@ pub(super) fn apps_to_log(
         new_volumes,
         removed: removed.iter().map(|id| id.0).collect(),
         fingerprint,
+        secrets: secrets.iter().map(secret_to_log).collect(),
+        is_rollback,
     }
 }
 
@@ -43,6 +49,8 @@ pub(super) fn apps_from_log(apply: wire::ApplyApps) -> Result<Change> {
         new_volumes: apply.new_volumes.into_iter().map(|(key, node)| (key, NodeId(node))).collect(),
         removed: apply.removed.into_iter().map(AppId).collect(),
         fingerprint: apply.fingerprint,
+        secrets: apply.secrets.into_iter().map(secret_from_log).collect(),
+        is_rollback: apply.is_rollback,
     })
 }
 
@@ -63,6 +71,14 @@ pub(super) fn kept_files_from_log(kept: wire::KeepFiles) -> Result<Change> {
         revisions: kept.revisions.into_iter().map(revision).collect::<Result<_>>()?,
         volumes: kept.volumes.into_iter().map(|(key, node)| (key, NodeId(node))).collect(),
     }))
+}
+
+fn secret_to_log(NewSecret { key, version, value }: &NewSecret) -> wire::NewSecret {
+    wire::NewSecret { key: key.clone(), version: *version, sealed: value.0.clone() }
+}
+
+fn secret_from_log(wire::NewSecret { key, version, sealed }: wire::NewSecret) -> NewSecret {
+    NewSecret { key, version, value: SealedSecret(sealed) }
 }
 
 pub(super) fn adopted_to_log(adopted: &AdoptedRevision) -> wire::AdoptedRevision {

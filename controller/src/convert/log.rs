@@ -95,8 +95,8 @@ fn change_to_log(change: &Change) -> wire::command::Change {
             Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() })
         }
         Change::ChooseRange(range) => Wire::ChooseRange(range.to_string()),
-        Change::ApplyApps { apps, new_volumes, removed, fingerprint } => {
-            Wire::ApplyApps(apps_to_log(apps, new_volumes, removed, *fingerprint))
+        Change::ApplyApps { apps, new_volumes, removed, fingerprint, secrets, is_rollback } => {
+            Wire::ApplyApps(apps_to_log(apps, new_volumes, removed, *fingerprint, secrets, *is_rollback))
         }
         Change::SkipIds { incarnation } => Wire::SkipIds(*incarnation),
         Change::AwaitNodes { added, removed } => Wire::AwaitNodes(awaited_to_log(added, removed)),

@@ -160,6 +160,7 @@ fn app_to_log(app: &App) -> wire::App {
         runs: runs_to_log(&app.runs),
         rollout: phase_to_log(&app.rollout),
         memory_peak: app.memory_peak.map(peak_to_log),
+        keeps_restored_image: app.keeps_restored_image,
     }
 }
 
@@ -179,6 +180,7 @@ fn app_from_log(app: wire::App) -> Result<App> {
         runs: runs_from_log(app.runs.unwrap_or_default())?,
         rollout: phase_from_log(app.rollout),
         memory_peak: app.memory_peak.map(peak_from_log),
+        keeps_restored_image: app.keeps_restored_image,
         earlier: convert_each("earlier", app.earlier, revision_from_log)?,
         counted: app.counted.map(counted_from_log).unwrap_or_default(),
     })

@@ -117,6 +117,7 @@ fn tenant_of<'a>(model: &'a Model, change: &'a Change) -> Option<&'a str> {
     match change {
         Change::StartOperation(start) => tenant_of(model, start.with.as_ref()?),
         Change::SetSecret { key, .. } => Some(split_key(key).0),
+        Change::ApplyApps { apps, secrets, .. } if apps.is_empty() => Some(split_key(&secrets.first()?.key).0),
         Change::SetRegistry { host: key, .. } | Change::RegisterImage { name: key, .. } => model.split_owner(key).0,
         Change::Run(change) => Some(&model.apps.get(&change.subject)?.current.spec.tenant),
         _ => Some(&change.specs().first()?.tenant),

@@ -47,7 +47,7 @@ pub(crate) struct TenantImage {
 }
 
 impl TenantImage {
-    fn key(&self) -> String {
+    pub(crate) fn key(&self) -> String {
         owned_key(self.tenant.as_deref(), &self.name)
     }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bellows_core::Core;
 use bellows_core::input::{ImageFacts, Request};
 use bellows_core::model::apply::nearest;
+use bellows_core::model::disk_quota::PlannedImage;
 use bellows_image::Digest;
 use bellows_proto::types::RegistryEndpoint;
 use bellows_registry::{ImageReference, RegistryError};
@@ -26,11 +27,14 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(25);
 const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A registry that is down must not delay each app of a large file.
 const CHECK_PAUSE: Duration = Duration::from_secs(30);
+const RESTORED: &str = "it keeps the image that a rollback has restored, until you load or build the image again";
 
 /// What the cluster knows of a name.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum KnownImage {
     Loaded(ManifestDigests),
+    /// A rollback has restored these manifests, and the name still means the loaded image that it has replaced.
+    Restored(ManifestDigests),
     Pinned(ManifestDigests),
     Unknown,
 }
@@ -66,6 +70,8 @@ pub(crate) struct ImageOfApp {
     pub(crate) notice: Option<String>,
     /// `None` if no controller has its config.
     pub(crate) facts: Option<ImageFacts>,
+    /// Set by a dry run if the real request would store the image.
+    pub(crate) to_pull: Option<PlannedImage>,
 }
 
 impl ImageService {
@@ -92,7 +98,9 @@ impl ImageService {
             };
             (spec.template.main.image_digest, spec.template.main.image_manifests) =
                 ImageManifests::split(image.manifests.clone());
-            images.push(image.clone());
+            // Only the first app of an image has `to_pull`.
+            let to_pull = image.to_pull.take();
+            images.push(ImageOfApp { to_pull, ..image.clone() });
         }
         Ok(images)
     }
@@ -105,7 +113,9 @@ impl ImageService {
         by: Option<&ApiCall>,
     ) -> Result<ImageOfApp, Status> {
         let name = image.name.as_str();
+        let mut to_pull = None;
         let (manifests, notice) = match known {
+            KnownImage::Restored(manifests) => (manifests.clone(), Some(RESTORED.to_owned())),
             KnownImage::Loaded(manifests) => {
                 (manifests.clone(), (pull && !name.starts_with("sha256:")).then(|| was_loaded(name)))
             }
@@ -119,9 +129,16 @@ impl ImageService {
             KnownImage::Pinned(manifests) if !pull || name.contains("sha256:") => {
                 (manifests.clone(), self.moved_tag(image, manifests).await)
             }
-            KnownImage::Pinned(_) | KnownImage::Unknown => (self.resolve_in_registry(image, by).await?.manifests, None),
+            KnownImage::Pinned(_) | KnownImage::Unknown => {
+                let PulledImage { manifests, sizes } = self.resolve_in_registry(image, by).await?;
+                if by.is_none() {
+                    let (key, size) = (self.name_for_pull(image).await?.key(), Bytes(sizes.values().sum()));
+                    to_pull = Some(PlannedImage { key, digests: manifests.values().cloned().collect(), size });
+                }
+                (manifests, None)
+            }
         };
-        Ok(ImageOfApp { facts: self.facts(&manifests).await, manifests, notice })
+        Ok(ImageOfApp { facts: self.facts(&manifests).await, manifests, notice, to_pull })
     }
 
     /// Reads the config of the first architecture that the controller has.
@@ -305,19 +322,29 @@ fn describe_move(
     ))
 }
 
-/// A loaded image comes first, then the manifests that this app has for the name, then those that the cluster has.
+/// The image of a rollback comes first, then a loaded image, then the manifests that this app has for the name, then those that the cluster has.
 fn look_up(core: &Core, wanted: &WantedImage) -> (TenantImage, KnownImage) {
     let name = if wanted.digest.is_empty() { &wanted.name } else { &wanted.digest };
     let tenant = core.model().access.isolated(&wanted.tenant);
     let image = TenantImage { tenant: tenant.map(str::to_owned), name: name.clone() };
     let view = core.view();
-    let revisions = view.find_app(&wanted.tenant, &wanted.app).into_iter().flat_map(|app| app.revisions());
-    let own = revisions
+    let app = view.find_app(&wanted.tenant, &wanted.app);
+    let own = app
+        .into_iter()
+        .flat_map(|app| app.revisions())
         .map(|revision| &revision.spec)
         .find(|spec| is_same_image(&spec.template.main.image, name) || spec.template.main.image_digest == *name);
     // Two images can have the same digest, and differ in another architecture.
     let by_name = (!wanted.digest.is_empty()).then(|| core.model().find_image(tenant, &wanted.name)).flatten();
     let record = by_name.filter(|(_, image)| image.digest == wanted.digest).or_else(|| image.find(core.model()));
+    if let Some(restored) = app.and_then(|app| core.model().restored_image(app, &wanted.name))
+        && let Some((_, named)) = core.model().find_image(tenant, &wanted.name).filter(|(_, named)| !named.is_pulled())
+        && named.digest != restored.image_digest
+        // For an app with `build`, the client sends the digest that the name means, also if it has built nothing.
+        && (wanted.digest.is_empty() || wanted.digest == named.digest)
+    {
+        return (image, KnownImage::Restored(restored.image_manifests.to_digests(&restored.image_digest)));
+    }
     let known = match (record, own) {
         (Some((_, image)), _) if !image.is_pulled() => KnownImage::Loaded(image.manifests.to_digests(&image.digest)),
         (_, Some(spec)) => {

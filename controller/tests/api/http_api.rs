@@ -114,6 +114,18 @@ async fn a_stream_ends_with_an_error_line_when_its_controller_stops() {
 }
 
 #[tokio::test]
+async fn a_file_without_replicas_keeps_the_scaled_number() {
+    let api = HttpTest::new().await;
+    api.expect(200, "PUT /apps/web", "{name: web, image: tiny}").await;
+    api.expect(200, "PUT /apps/web/scale", r#"{"replicas": 3}"#).await;
+    assert_eq!(api.expect(200, "PUT /apps/web?dry_run=true", "{name: web, image: tiny}").await["diff"], "");
+    for (fields, wanted) in [("env: {COLOUR: red}", 3), ("replicas: 1", 1)] {
+        api.expect(200, "PUT /apps/web", &format!("{{name: web, image: tiny, {fields}}}")).await;
+        assert_eq!(api.expect(200, "GET /apps/web", "").await["wanted"], wanted);
+    }
+}
+
+#[tokio::test]
 async fn an_app_is_rolled_back_and_restarted_once_for_each_key() {
     let api = HttpTest::new().await;
     let file = async || api.expect(200, "GET /apps/web", "").await["file"].as_str().expect("a file").to_owned();

@@ -12,6 +12,7 @@ pub struct ClusterImages {
     pub images: Vec<Image>,
     /// Of the nodes and pools. Never empty.
     pub architectures: BTreeSet<Architecture>,
+    pub tenants_with_disk_quota: Vec<String>,
 }
 
 pub async fn cluster_images(connection: &mut Connection) -> Result<ClusterImages, Failure> {
@@ -21,5 +22,5 @@ pub async fn cluster_images(connection: &mut Connection) -> Result<ClusterImages
     if architectures.is_empty() {
         architectures.insert(Architecture::default());
     }
-    Ok(ClusterImages { images: listed.images, architectures })
+    Ok(ClusterImages { images: listed.images, architectures, tenants_with_disk_quota: listed.tenants_with_disk_quota })
 }

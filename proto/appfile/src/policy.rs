@@ -32,12 +32,15 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
         "replicas",
         replicas(),
         |app| {
-            if let (Some(Scale::Replicas(replicas)), None) = (&app.scale, &app.kind) { Some(*replicas) } else { None }
+            let is_printed = app.kind.is_none() && !app.default_replicas;
+            if let (Some(Scale::Replicas(replicas)), true) = (&app.scale, is_printed) { Some(*replicas) } else { None }
         },
         |app, replicas| app.scale = Some(Scale::Replicas(replicas)),
     )
     .default(1)
-    .describe("Fixed number of replicas [default: {}]; use `policy` to scale with the load");
+    .describe(
+        "Fixed number of replicas [default: {}, or the number of `bellows scale`]; use `policy` to scale with the load",
+    );
     app.mapped_field(
         "policy",
         policy(),
@@ -45,6 +48,7 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
         |app, elastic| app.scale = Some(Scale::Elastic(elastic)),
     )
     .describe("Scales the app with its load, instead of `replicas`");
+    app.rule(|app, block, _| app.default_replicas = !block.has("replicas") && !block.has("policy"));
     app.rule(|_, block, problems| {
         if block.has("replicas") && block.has("policy") {
             let message = "use either `replicas`, a fixed number, or `policy`, which scales with the load";

@@ -173,8 +173,11 @@ fn characters_that_yaml_allows_only_as_escapes_are_escaped() {
 fn the_domain_type_keeps_every_field() {
     for spec in example_specs() {
         let domain = bellows_types::AppSpec::try_from(spec.clone()).expect("the example is valid");
-        // The controller makes volumes of this field.
-        assert_eq!(AppSpec::from(&domain), AppSpec { image_volumes: None, ..normalized(spec) });
+        // The controller makes volumes and a number of replicas of these fields.
+        assert_eq!(
+            AppSpec::from(&domain),
+            AppSpec { image_volumes: None, default_replicas: false, ..normalized(spec) }
+        );
     }
 }
 

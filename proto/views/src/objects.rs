@@ -167,6 +167,9 @@ pub struct ChangeView {
     /// By `--prune`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
+    /// Its fixed number, for the text of `bellows apply`.
+    #[serde(skip)]
+    pub replicas: Option<u32>,
     #[serde(flatten)]
     pub waited: Option<WaitResult>,
 }
@@ -419,6 +422,7 @@ pub fn non_empty(text: String) -> Option<String> {
 
 pub fn change(response: operator::AppChanged, tenant: &str, app: &str) -> ChangeView {
     ChangeView {
+        replicas: response.replicas,
         id: AppId(response.id).to_string(),
         app: app.to_owned(),
         tenant: tenant.to_owned(),

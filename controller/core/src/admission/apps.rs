@@ -8,26 +8,38 @@ use bellows_types::{AppId, AppSpec, Generation, NodeId};
 use super::defaults::{choose_protocols, with_defaults};
 use super::nodes_for_volumes::VolumePlanner;
 use super::ports::PortCheck;
+use super::project_secrets::RequestedSecrets;
+use super::rollbacks::RestoredSpec;
 use super::{
     AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, architectures, certificates, image_defaults,
-    projects, relations, signals, volume_groups,
+    projects, relations, replica_counts, signals, volume_groups,
 };
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
 use crate::model::command::{AppDeclaration, Change, KeptFiles, Outcome, Refusal};
 use crate::model::permitted::ForbiddenOption;
-use crate::model::secrets::CertificateReading;
+use crate::model::secrets::{CertificateReading, NewSecret};
 use crate::model::volumes::{restore_command, volume_keys};
-use crate::model::{App, migrate, object_key, with_tenant_flag};
-use crate::request::{AppRequest, ImageFacts};
+use crate::model::{App, migrate, with_tenant_flag};
+use crate::request::{AppRequest, ApplyExtras};
 use crate::rules::fingerprint;
+
+/// What a request changes besides the specs of its apps.
+#[derive(Default)]
+struct ReleaseTerms {
+    removed: BTreeSet<AppId>,
+    secrets: Vec<NewSecret>,
+    kept_files: Vec<KeptFiles>,
+    is_rollback: bool,
+}
 
 pub(super) fn apply(
     ctx: &AdmissionContext<'_>,
     apps: Vec<AppRequest>,
-    unfit_secrets: &BTreeSet<u32>,
-    readings: &BTreeMap<u32, CertificateReading>,
+    unfit_secrets: BTreeSet<u32>,
+    readings: BTreeMap<u32, CertificateReading>,
     prune_except: Option<BTreeSet<String>>,
+    extras: ApplyExtras,
 ) -> Result<AdmittedRequest, Refusal> {
     let count = apps.len();
     let mut names = BTreeSet::new();
@@ -40,19 +52,20 @@ pub(super) fn apply(
         Some(kept) => (relations::pruned(ctx.view.model, &apps, kept)?, fingerprint(&(&requested, kept))),
         None => (BTreeSet::new(), fingerprint(&requested)),
     };
+    let mut secrets = RequestedSecrets { new: Vec::new(), unfit: unfit_secrets, readings };
+    secrets.add(&ctx.view, extras.secrets, &apps, &removed)?;
     let mut notices = Vec::new();
     let mut kept_files = Vec::new();
-    let declare = |AppRequest { mut spec, expected, default_memory, ports_without_protocol, image, image_volumes }| {
-        choose_protocols(&ctx.view, &mut spec, &ports_without_protocol);
-        let kept = super::image_volumes::complete(&ctx.view, &mut spec, &image.folders, image_volumes.as_ref());
-        kept_files.extend(kept.map_err(|refusal| refusal.of_app(&spec, count))?);
-        let completed = complete(ctx, &mut spec, default_memory, unfit_secrets, &image);
-        notices.push(completed.map_err(|refusal| refusal.of_app(&spec, count))?);
-        certificates::check_routes(&ctx.view, &spec, readings).map_err(|refusal| refusal.of_app(&spec, count))?;
-        Ok(declaration(&ctx.view, spec, expected))
-    };
-    let declarations = apps.into_iter().map(declare).collect::<Result<_, Refusal>>()?;
-    let mut admitted = release(ctx, declarations, removed, fingerprint, kept_files)?;
+    let mut declarations = Vec::new();
+    for mut app in apps {
+        let (kept, first) = complete(ctx, &mut app, &secrets).map_err(|refusal| refusal.of_app(&app.spec, count))?;
+        kept_files.extend(kept);
+        notices.push(first);
+        declarations.push(declaration(&ctx.view, app.spec, app.expected));
+    }
+    let terms = ReleaseTerms { removed, secrets: secrets.new, kept_files, is_rollback: false };
+    let mut admitted = release(ctx, declarations, terms, fingerprint)?;
+    admitted.planned_images = [extras.builds, extras.pulls].concat();
     for (app, mut first) in admitted.apps.iter_mut().zip(notices) {
         let unchanged = ctx.view.model.app_named(&app.spec).filter(|_| !app.changed);
         first.extend(unchanged.and_then(App::stop_cause).map(|cause| cause.text));
@@ -94,8 +107,20 @@ pub(super) fn revise(
     if let Some(problem) = ctx.view.model.lost_secrets(&spec).next() {
         return Err(Refusal::Conflict(problem));
     }
-    let declared = declaration(&ctx.view, app.with_wanted(spec), Some(app.generation));
-    release(ctx, vec![declared], BTreeSet::new(), revise_fingerprint(&current.tenant, name, roll_back_to), Vec::new())
+    let (spec, omissions) = if roll_back_to.is_some() {
+        let mut restored = RestoredSpec::of(&ctx.view, app, &spec);
+        restored.limit_to_requester(ctx);
+        let omissions = restored.omissions();
+        (restored.spec, omissions)
+    } else {
+        (app.with_wanted(spec), None)
+    };
+    let declared = declaration(&ctx.view, spec, Some(app.generation));
+    let is_rollback = roll_back_to.is_some() && ctx.view.model.group.stores_new_data();
+    let terms = ReleaseTerms { is_rollback, ..ReleaseTerms::default() };
+    let mut admitted = release(ctx, vec![declared], terms, revise_fingerprint(&current.tenant, name, roll_back_to))?;
+    admitted.apps[0].notices.extend(omissions.map(|text| format!("it rolls back {text}")));
+    Ok(admitted)
 }
 
 pub(super) fn revise_fingerprint(tenant: &str, name: &str, roll_back_to: Option<u32>) -> u64 {
@@ -106,14 +131,18 @@ pub(super) fn declaration(view: &ClusterView<'_>, spec: AppSpec, expected: Optio
     AppDeclaration { digest: (view.rules.spec_digest)(&spec), spec: Box::new(spec), expected }
 }
 
-/// Sets the fields that a file does not have. Returns notices for the operator.
+/// Sets the fields that a file does not have. Returns the volumes that get a replica's files, and notices for the operator.
 fn complete(
     ctx: &AdmissionContext<'_>,
-    spec: &mut AppSpec,
-    default_memory: bool,
-    unfit_secrets: &BTreeSet<u32>,
-    image: &ImageFacts,
-) -> Result<Vec<String>, Refusal> {
+    app: &mut AppRequest,
+    secrets: &RequestedSecrets,
+) -> Result<(Option<KeptFiles>, Vec<String>), Refusal> {
+    let spec = &mut app.spec;
+    if app.default_replicas {
+        replica_counts::keep_scaled(&ctx.view, spec)?;
+    }
+    choose_protocols(&ctx.view, spec, &app.ports_without_protocol);
+    let kept = super::image_volumes::complete(&ctx.view, spec, &app.image.folders, app.image_volumes.as_ref())?;
     check_permitted(ctx, spec)?;
     let current = ctx.view.model.app_named(spec).map(|app| &app.current.spec);
     if current.is_none() && spec.name == "localhost" {
@@ -122,25 +151,16 @@ fn complete(
     }
     relations::check_identity(spec, current.map(Box::as_ref))?;
     spec.template.restarts = current.map_or(0, |current| current.template.restarts);
-    for (index, mount) in spec.template.main.mounts.secrets.clone().into_iter().enumerate() {
-        let (key, field) = (object_key(&spec.tenant, &mount.name), format!("spec.secrets[{index}]"));
-        let Some(newest) = ctx.view.model.newest_secret(&key) else {
-            let name = with_tenant_flag(&spec.tenant, &mount.name);
-            return Err(Refusal::BadSpec(format!(
-                "{field}: there is no secret {key}; run `bellows secret set {name}`"
-            )));
-        };
-        if !mount.env.is_empty() && unfit_secrets.contains(&newest.version) {
-            return Err(super::secrets::not_a_variable(&field, &mount.name, &spec.name));
-        }
-        spec.set_secret_version(&mount.name, newest.version);
-    }
-    image_defaults::follow_docker(spec, image);
+    secrets.set_versions(&ctx.view, spec)?;
+    image_defaults::follow_docker(spec, &app.image);
     super::upgrade::check_fields(ctx.view.model, spec)?;
     let notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
-    *spec = with_defaults(&ctx.view, std::mem::take(spec), default_memory);
+    *spec = with_defaults(&ctx.view, std::mem::take(spec), app.default_memory);
     check_fields(spec)?;
-    signals::check(&ctx.view, spec).map(|()| notices)
+    replica_counts::check_shared_volume(spec)?;
+    signals::check(&ctx.view, spec)?;
+    certificates::check_routes(&ctx.view, spec, &secrets.readings)?;
+    Ok((kept, notices))
 }
 
 pub(super) fn check_permitted(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result<(), Refusal> {
@@ -154,15 +174,14 @@ pub(super) fn check_permitted(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Res
 fn release(
     ctx: &AdmissionContext<'_>,
     mut apps: Vec<AppDeclaration>,
-    removed: BTreeSet<AppId>,
+    ReleaseTerms { removed, secrets, kept_files, is_rollback }: ReleaseTerms,
     fingerprint: u64,
-    kept_files: Vec<KeptFiles>,
 ) -> Result<AdmittedRequest, Refusal> {
     let (view, model) = (&ctx.view, ctx.view.model);
     let is_changed = |app: &AppDeclaration| {
         let has_volumes = volume_keys(&app.spec).all(|key| model.volumes.contains_key(&key));
         !has_volumes
-            || model.app_named(&app.spec).is_none_or(|known| known.runs.is_stopped || !known.is_as_declared(&app.spec))
+            || model.app_named(&app.spec).is_none_or(|known| known.runs.is_stopped || !known.is_as_scaled(&app.spec))
     };
     let admit =
         |app: &AppDeclaration| AdmittedApp { spec: *app.spec.clone(), changed: is_changed(app), notices: Vec::new() };
@@ -182,7 +201,6 @@ fn release(
         app.notices.extend(lowered_priority(view, &app.spec));
         app.notices.extend(stop_grace_needs_restart(view, &app.spec));
         app.notices.extend(super::ports::blocking_notice(view, &app.spec));
-        app.notices.extend(super::rollouts::returning_secrets(view, &app.spec));
         app.notices.extend(super::rollouts::skipped_canary(view, &app.spec));
         app.notices.extend(frozen_with_volume(&app.spec));
         app.notices.extend(projects::dropped_volumes(view, &app.spec));
@@ -190,7 +208,7 @@ fn release(
         app.notices.extend(signals::missing_reader(view, &app.spec));
     }
     let new_volumes = provide_volumes(view, &mut admitted, &kept_files)?;
-    model.check_apps(&apps, &new_volumes, &removed)?;
+    model.check_apps(&apps, &new_volumes, &removed, &secrets)?;
     let unchanged = match &apps[..] {
         [only] => model.app_named(&only.spec).map(|app| Outcome::App {
             app: app.id,
@@ -201,13 +219,11 @@ fn release(
     };
     apps.retain(is_changed);
     let pruned = removed.iter().filter_map(|id| model.apps.get(id)).cloned().collect();
-    let action = match apps.is_empty() && removed.is_empty() {
+    let action = match apps.is_empty() && removed.is_empty() && secrets.is_empty() {
         true => AdmittedAction::Answer(unchanged.unwrap_or(Outcome::Apps { changed: Vec::new() })),
         false => {
-            let first = kept_files.into_iter().map(Change::KeepFiles);
-            AdmittedAction::Propose(
-                first.chain([Change::ApplyApps { apps, new_volumes, removed, fingerprint }]).collect(),
-            )
+            let change = Change::ApplyApps { apps, new_volumes, removed, fingerprint, secrets, is_rollback };
+            AdmittedAction::Propose(kept_files.into_iter().map(Change::KeepFiles).chain([change]).collect())
         }
     };
     Ok(AdmittedRequest { apps: admitted, pruned, ..action.into() })

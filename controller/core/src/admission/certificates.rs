@@ -35,18 +35,28 @@ pub(super) fn check_routes(
 
 /// Checks a new value against the routes that serve the secret.
 pub(super) fn check_secret(view: &ClusterView<'_>, key: &str, reading: &CertificateReading) -> Result<(), Refusal> {
+    view.model.secret_users(key).try_for_each(|app| {
+        let spec = &app.current.spec;
+        check_served(view, key, reading, &spec.name, spec.traffic.routes.iter().chain(app.published_routes()))
+    })
+}
+
+/// Checks a new value against those routes of an app that serve the secret.
+pub(super) fn check_served<'r>(
+    view: &ClusterView<'_>,
+    key: &str,
+    reading: &CertificateReading,
+    app: &str,
+    routes: impl Iterator<Item = &'r Route>,
+) -> Result<(), Refusal> {
     let name = split_key(key).1;
-    for app in view.model.secret_users(key) {
-        let routes = app.current.spec.traffic.routes.iter().chain(app.published_routes());
-        let mut served = routes.filter(|route| route.certificate_secret() == Some(name));
-        if let Some(problem) = served.find_map(|route| unfit_new_certificate(reading, &route.host, view.now)) {
-            let app = &app.current.spec.name;
-            return Err(Refusal::BadSpec(format!(
-                "value: app {app} serves secret {name} as its certificate, but the new value {problem}; pass the chain and its key in one PEM file"
-            )));
-        }
-    }
-    Ok(())
+    let mut served = routes.filter(|route| route.certificate_secret() == Some(name));
+    let Some(problem) = served.find_map(|route| unfit_new_certificate(reading, &route.host, view.now)) else {
+        return Ok(());
+    };
+    Err(Refusal::BadSpec(format!(
+        "value: app {app} serves secret {name} as its certificate, but the new value {problem}; pass the chain and its key in one PEM file"
+    )))
 }
 
 pub(super) fn update_settings(

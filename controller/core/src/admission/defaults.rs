@@ -18,9 +18,9 @@ pub(super) fn with_defaults(view: &ClusterView<'_>, mut spec: AppSpec, default_m
     }
 
     // Retired fields alone make no new revision.
-    let current = view.model.app_named(&spec).map(|app| &*app.current.spec);
-    spec.retired = current.map(|current| current.retired).unwrap_or_default();
-    if current != Some(&spec) {
+    let app = view.model.app_named(&spec);
+    spec.retired = app.map(|app| app.current.spec.retired).unwrap_or_default();
+    if !app.is_some_and(|app| *app.current.spec == spec || app.is_as_scaled(&spec)) {
         spec.retired = RetiredFields::default();
     }
     spec

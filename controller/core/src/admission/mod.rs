@@ -14,8 +14,11 @@ mod nodes_for_volumes;
 mod orphans;
 mod permissions;
 pub mod ports;
+mod project_secrets;
 mod projects;
 mod relations;
+mod replica_counts;
+pub(crate) mod rollbacks;
 pub(crate) mod rollouts;
 mod runs;
 mod secrets;
@@ -26,7 +29,7 @@ pub mod upgrade;
 mod volume_groups;
 
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
-use bellows_types::{AppSpec, Millis, NodeId, ReplicaId};
+use bellows_types::{AppSpec, NodeId, ReplicaId};
 
 use self::stranded_volumes::plan_stranded;
 use crate::autoscale::quota::memory_in_use;
@@ -34,13 +37,11 @@ use crate::context::ClusterView;
 use crate::model::Model;
 use crate::model::apply::nearest;
 use crate::model::command::{Change, OperationStart, Outcome, Refusal};
-use crate::model::operations::{TransferSource, Work};
+use crate::model::disk_quota::PlannedImage;
+use crate::model::operations::{OPERATION_TIME, TransferSource, Work};
 use crate::model::permitted::PermittedOptions;
 use crate::plan::{kill, replacements};
 use crate::request::{Request, Requester};
-
-/// For operations that move no volume, and as the fixed part of the others.
-const OPERATION_TIME: Millis = Millis(30 * 60_000);
 
 pub struct AdmissionContext<'a> {
     pub view: ClusterView<'a>,
@@ -62,6 +63,8 @@ pub struct AdmittedRequest {
     pub apps: Vec<AdmittedApp>,
     /// The apps that it prunes, as they are now.
     pub pruned: Vec<crate::model::App>,
+    /// The images that the quotas count as stored. Only a dry run has any.
+    pub planned_images: Vec<PlannedImage>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +90,7 @@ pub struct AdmittedApp {
 
 impl From<AdmittedAction> for AdmittedRequest {
     fn from(action: AdmittedAction) -> Self {
-        Self { action, notices: Vec::new(), apps: Vec::new(), pruned: Vec::new() }
+        Self { action, notices: Vec::new(), apps: Vec::new(), pruned: Vec::new(), planned_images: Vec::new() }
     }
 }
 
@@ -112,8 +115,8 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
     let (view, model) = (&ctx.view, ctx.view.model);
     let node_named = |name: String| find_node(model, &name, ctx.key);
     let admission = match request {
-        Request::Apply { apps, unfit_secrets, certificates, prune_except } => {
-            apps::apply(ctx, apps, &unfit_secrets, &certificates, prune_except)?
+        Request::Apply { apps, unfit_secrets, certificates, prune_except, extras } => {
+            apps::apply(ctx, apps, unfit_secrets, certificates, prune_except, extras)?
         }
         Request::Revise { tenant, name, roll_back_to } => {
             apps::revise(ctx, model.find_app(&tenant, &name)?, roll_back_to)?
@@ -170,7 +173,7 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         Request::StopRun { tenant, id, exit_code } => runs::stop(ctx, &tenant, id, exit_code)?,
         Request::KillReplica { id } => kill::check(view, id).map(|()| AdmittedAction::KillReplica(id))?.into(),
     };
-    check_changes(view, &admission.action).map(|()| admission)
+    check_changes(view, &admission).map(|()| admission)
 }
 
 fn move_volume(view: &ClusterView<'_>, key: &str, node: Option<String>) -> Result<AdmittedRequest, Refusal> {
@@ -182,10 +185,11 @@ fn restart_replica(view: &ClusterView<'_>, id: bellows_types::ReplicaId) -> Resu
     replacements::check_restart(view, id).map(|()| AdmittedAction::RestartReplica(id).into())
 }
 
-fn check_changes(view: &ClusterView<'_>, action: &AdmittedAction) -> Result<(), Refusal> {
-    let AdmittedAction::Propose(changes) = action else { return Ok(()) };
+fn check_changes(view: &ClusterView<'_>, admission: &AdmittedRequest) -> Result<(), Refusal> {
+    view.model.check_planned_images(&admission.planned_images, view.now)?;
+    let AdmittedAction::Propose(changes) = &admission.action else { return Ok(()) };
     changes.iter().try_for_each(|change| {
-        view.model.check_quotas(change, view.now, &|app| memory_in_use(view, app))?;
+        view.model.check_quotas(change, view.now, &|app| memory_in_use(view, app), &admission.planned_images)?;
         match change {
             Change::StartOperation(start) => view.model.check_operation_start(start).map(drop),
             Change::ScaleApp { tenant, name, replicas, .. } => {

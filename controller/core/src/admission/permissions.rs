@@ -16,7 +16,7 @@ use crate::model::command::Refusal;
 use crate::model::grant::{AccessAction, AccessTarget};
 use crate::model::split_key;
 use crate::orphans::{OrphanSubject, tenant_of_replaced_data};
-use crate::request::{AppRequest, Request, Requester};
+use crate::request::{AppRequest, ApplyExtras, Request, Requester};
 
 /// Controllers and agents that join later use these, unless their flags name others.
 const DEFAULT_PORTS: [u16; 5] = [CONTROLLER_PORT, DASHBOARD_PORT, LINK_PORT, AGENT_METRICS_PORT, HEALTH_PORT];
@@ -54,8 +54,9 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
     let check_replica =
         |action, id| view.state.replicas.get(id).map_or(Ok(()), |one| account.check(action, view.target_of(one.app)));
     match request {
-        Request::Apply { apps, prune_except, .. } => {
+        Request::Apply { apps, prune_except, extras, .. } => {
             apps.iter().try_for_each(|app| account.check(Apply, App(&app.spec.tenant, &app.spec.name)))?;
+            check_extras(view, account, extras)?;
             check_hosts_of_orphans(view, account, apps)?;
             let pruned = prune_except.as_ref().map(|kept| relations::pruned(model, apps, kept)).transpose()?;
             pruned.into_iter().flatten().try_for_each(|app| account.check(Delete, view.target_of(app)))
@@ -116,6 +117,15 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
         | Request::RotateKey
         | Request::DrainWithVolumes { .. } => account.check(Cluster, AccessTarget::Cluster),
     }
+}
+
+/// A secret needs the action even if it has that value already, because the answer would tell that.
+fn check_extras(view: &ClusterView<'_>, account: &Account, extras: &ApplyExtras) -> Result<(), Refusal> {
+    for secret in &extras.secrets {
+        account.check(AccessAction::Secrets, AccessTarget::Tenant(split_key(&secret.key).0))?;
+    }
+    let mut owners = extras.builds.iter().map(|image| view.model.split_owner(&image.key).0);
+    owners.try_for_each(|owner| account.check(AccessAction::Images, AccessTarget::tenant_or_cluster(owner)))
 }
 
 /// After a restored backup, apps that it lacks keep their hosts until an admin adopts or removes them.

@@ -49,32 +49,6 @@ pub(crate) fn stopped_advice(app: &App) -> String {
     )
 }
 
-/// Warns when a file brings back the value of a secret that a rollback has replaced.
-pub(super) fn returning_secrets(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
-    let Some(app) = view.model.app_named(spec) else { return Vec::new() };
-    let version_in =
-        |spec: &AppSpec, name: &str| spec.secrets().find(|(secret, _)| secret.name == name).map(|(_, version)| version);
-    let mut notices: Vec<String> = Vec::new();
-    for (secret, version) in spec.secrets() {
-        let Some(now) = version_in(&app.current.spec, &secret.name) else { continue };
-        let name = with_tenant_flag(&spec.tenant, &secret.name);
-        let was_used = |version| app.history().iter().any(|old| version_in(&old.spec, &secret.name) == Some(version));
-        if version < now {
-            notices.push(format!(
-                "secret {} keeps its newer value, which the next `apply` uses again; store the right value with `bellows secret set {name}`",
-                secret.name
-            ));
-        } else if version > now && was_used(version) {
-            notices.push(format!(
-                "this returns to the newest value of secret {}, which was rolled back; if it is wrong, run `bellows secret set {name}`",
-                secret.name
-            ));
-        }
-    }
-    notices.dedup();
-    notices
-}
-
 pub(super) fn skipped_canary(view: &ClusterView<'_>, spec: &AppSpec) -> Option<String> {
     let app = view.model.app_named(spec).filter(|_| !spec.release.canary.is_empty())?;
     let cause = if app.has_no_trial() {

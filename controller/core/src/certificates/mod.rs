@@ -44,6 +44,7 @@ pub fn committed(ctx: &mut LeaderContext<'_>, change: &Change) {
         Change::Acme(change) => orders::committed(ctx, change),
         // An operation's start may store a version of a secret.
         Change::SetSecret { .. } | Change::StartOperation(_) | Change::RemoveSecret { .. } => {}
+        Change::ApplyApps { secrets, .. } if !secrets.is_empty() => {}
         _ => return,
     }
     ctx.state.certificates.outdated = true;

@@ -120,6 +120,10 @@ fn metrics_changed(ctx: &mut LeaderContext<'_>, change: &Change) {
         Change::SetSecret { key, .. } => {
             ctx.state.metric_readers.outdated.extend(ctx.model.secret_users(key).map(|app| app.id))
         }
+        Change::ApplyApps { secrets, .. } => {
+            let users = secrets.iter().flat_map(|secret| ctx.model.secret_users(&secret.key));
+            ctx.state.metric_readers.outdated.extend(users.map(|app| app.id));
+        }
         Change::StartOperation(start) => start.with.iter().for_each(|with| metrics_changed(ctx, with)),
         _ => {}
     }

@@ -7,22 +7,30 @@ use bellows_types::app::{AppSpec, MetricPolicy};
 use super::command::{AdoptedRevision, AppDeclaration, OperationStart, Refusal, UnknownNode};
 use super::name_match::nearest;
 use super::operations::{Operation, TransferSource, Work};
-use super::secrets::set_certificate_command;
+use super::secrets::{NewSecret, set_certificate_command};
 use super::volumes::{VolumeRecord, key_in_command, shares_volume, volume_keys};
 use super::{App, Model, object_key, split_key, with_tenant_flag};
 use crate::ids::{AppId, Generation, NodeId, OperationId};
 
 /// For each volume, the names of its apps with whether they share it.
 type VolumeUsers<'a> = BTreeMap<String, BTreeMap<&'a String, bool>>;
+/// The versions of the secrets that are stored together with apps, by key.
+type NewVersions<'a> = BTreeMap<&'a str, u32>;
 
 impl Model {
-    /// Checks apps as a whole. `new_volumes` are created with them, and `removed` go first.
+    /// Checks apps as a whole. `new_volumes` and `secrets` are created with them, and `removed` go first.
     pub fn check_apps(
         &self,
         apps: &[AppDeclaration],
         new_volumes: &BTreeMap<String, NodeId>,
         removed: &BTreeSet<AppId>,
+        secrets: &[NewSecret],
     ) -> Result<(), Refusal> {
+        if secrets.iter().zip(self.last_secret_version + 1..).any(|(secret, next)| secret.version != next) {
+            let problem = "another secret was set at the same moment, so nothing was changed; apply again";
+            return Err(Refusal::Conflict(problem.to_owned()));
+        }
+        let new_secrets: NewVersions<'_> = secrets.iter().map(|secret| (&*secret.key, secret.version)).collect();
         let mut users = VolumeUsers::new();
         if apps.iter().any(|app| !app.spec.volumes().is_empty()) {
             // The newest spec that mounts a volume says whether its app shares it.
@@ -38,8 +46,8 @@ impl Model {
             let known = self.app_named(spec);
             check_generation(&spec.name, known.map_or(Generation(0), |app| app.generation), *expected)?;
             let checked = check_fields(spec)
-                .and_then(|()| self.check_secrets(spec, known))
-                .and_then(|()| self.check_metric_secrets(spec, known))
+                .and_then(|()| self.check_secrets(spec, known, &new_secrets))
+                .and_then(|()| self.check_metric_secrets(spec, known, &new_secrets))
                 .and_then(|()| check_sharing(spec, known, &users))
                 .and_then(|()| self.check_volumes(spec, known, new_volumes));
             checked.map_err(|refusal| refusal.of_app(spec, apps.len()))?;
@@ -52,11 +60,11 @@ impl Model {
     }
 
     /// An adopted app may name versions that the state lacks. They must not block other changes of it.
-    fn check_secrets(&self, spec: &AppSpec, known: Option<&App>) -> Result<(), Refusal> {
+    fn check_secrets(&self, spec: &AppSpec, known: Option<&App>, new: &NewVersions<'_>) -> Result<(), Refusal> {
         let has = |version| known.is_some_and(|app| app.current.spec.secrets().any(|(_, old)| old == version));
         for (index, (mount, version)) in spec.secrets().enumerate().filter(|(_, (_, version))| !has(*version)) {
             let key = object_key(&spec.tenant, &mount.name);
-            if self.secret_version(&key, version).is_none() {
+            if self.secret_version(&key, version).is_none() && new.get(&*key) != Some(&version) {
                 return Err(Refusal::BadSpec(format!(
                     "spec.secrets[{index}]: version {version} of secret {key} was removed; apply the app's file instead"
                 )));
@@ -69,7 +77,7 @@ impl Model {
         };
         for (index, route) in spec.traffic.routes.iter().enumerate() {
             let key = route.certificate_secret().filter(|name| !had(*name)).map(|name| object_key(&spec.tenant, name));
-            if let Some(key) = key.filter(|key| !self.secrets.contains_key(key)) {
+            if let Some(key) = key.filter(|key| !self.secrets.contains_key(key) && !new.contains_key(&**key)) {
                 let command = set_certificate_command(&key);
                 return Err(Refusal::BadSpec(format!(
                     "spec.routes[{index}].tls: there is no secret {key}; run {command}"
@@ -79,16 +87,15 @@ impl Model {
         Ok(())
     }
 
-    fn check_metric_secrets(&self, spec: &AppSpec, known: Option<&App>) -> Result<(), Refusal> {
+    fn check_metric_secrets(&self, spec: &AppSpec, known: Option<&App>, new: &NewVersions<'_>) -> Result<(), Refusal> {
         let had = |name: &str| {
             known.is_some_and(|app| {
                 app.current.spec.metrics().iter().flat_map(MetricPolicy::secrets).any(|old| old == name)
             })
         };
+        let exists = |key: String| self.secrets.contains_key(&key) || new.contains_key(&*key);
         for (index, metric) in spec.metrics().iter().enumerate() {
-            if let Some(name) =
-                metric.secrets().find(|name| !had(name) && !self.secrets.contains_key(&object_key(&spec.tenant, name)))
-            {
+            if let Some(name) = metric.secrets().find(|name| !had(name) && !exists(object_key(&spec.tenant, name))) {
                 let (key, name) = (object_key(&spec.tenant, name), with_tenant_flag(&spec.tenant, name));
                 return Err(Refusal::BadSpec(format!(
                     "spec.policy.metrics[{index}]: there is no secret {key}; run `bellows secret set {name}`"

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::acme::AcmeChange;
 use super::operations::{OperationPhase, Work};
+use super::secrets::NewSecret;
 use super::volumes::{VolumeFile, VolumeRecord};
 use super::{TerminatedReplica, with_tenant_flag};
 use crate::ids::{AppId, Generation, NodeId, OperationId, RevisionNumber, SpecDigest, VolumeGeneration};
@@ -162,6 +163,12 @@ pub enum Change {
         removed: BTreeSet<AppId>,
         /// Of the request, to recognise a repetition without keeping the specs.
         fingerprint: u64,
+        /// Stored first. Other apps that use them follow, as after `bellows secret set`.
+        #[serde(default)]
+        secrets: Vec<NewSecret>,
+        /// The apps return to earlier revisions.
+        #[serde(default)]
+        is_rollback: bool,
     },
     /// Skips the ids that may have been given out between the restored state and this incarnation.
     SkipIds {

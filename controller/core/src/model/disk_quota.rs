@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::{AppId, AppSpec, Bytes, Timestamp};
+use serde::{Deserialize, Serialize};
 
 use super::command::{Change, Refusal};
 use super::images::key_tenant;
@@ -33,6 +34,16 @@ pub struct UploadLimit {
     quota: Bytes,
     /// Above a lowered quota, a tenant can still replace its images.
     most: u128,
+}
+
+/// An image that is about to be stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedImage {
+    /// See `Model::images`.
+    pub key: String,
+    /// Of its manifests.
+    pub digests: BTreeSet<String>,
+    pub size: Bytes,
 }
 
 impl DiskNeed {
@@ -114,7 +125,7 @@ impl Model {
     /// Returns `None` for a tenant without a disk quota.
     pub fn upload_limit(&self, tenant: &str) -> Option<UploadLimit> {
         let quota = self.disk_limit(tenant)?;
-        Some(UploadLimit { tenant: tenant.to_owned(), quota, most: self.image_space(tenant, None).max(quota.0.into()) })
+        Some(UploadLimit { tenant: tenant.to_owned(), quota, most: self.image_space(tenant, &[]).max(quota.0.into()) })
     }
 
     /// Checks that the quota allows the name `key` to mean the image with these manifest digests.
@@ -125,17 +136,26 @@ impl Model {
         size: Bytes,
         now: Timestamp,
     ) -> Result<(), Refusal> {
-        let Some(tenant) = key_tenant(key) else { return Ok(()) };
-        self.check_disk_growth(tenant, &format!("with this image, tenant {tenant}"), now, || DiskNeed {
-            images: self.image_space(tenant, Some((key, digests.clone(), size))),
-            ..self.disk_need(tenant, now)
+        let digests = digests.into_iter().map(str::to_owned).collect();
+        self.check_planned_images(&[PlannedImage { key: key.to_owned(), digests, size }], now)
+    }
+
+    /// Checks that the quotas allow all of these images together.
+    pub fn check_planned_images(&self, planned: &[PlannedImage], now: Timestamp) -> Result<(), Refusal> {
+        let tenants: BTreeSet<&str> = planned.iter().filter_map(|image| key_tenant(&image.key)).collect();
+        let images = if planned.len() == 1 { "this image" } else { "these images" };
+        tenants.into_iter().try_for_each(|tenant| {
+            self.check_disk_growth(tenant, &format!("with {images}, tenant {tenant}"), now, &[], || DiskNeed {
+                images: self.image_space(tenant, planned),
+                ..self.disk_need(tenant, now)
+            })
         })
     }
 
     /// Checks that the quota allows an app this many replicas.
     pub(super) fn check_disk_of_count(&self, app: &App, replicas: u32, now: Timestamp) -> Result<(), Refusal> {
         let spec = &app.current.spec;
-        self.check_disk_growth(&spec.tenant, &format!("tenant {}", spec.tenant), now, || {
+        self.check_disk_growth(&spec.tenant, &format!("tenant {}", spec.tenant), now, &[], || {
             self.need_without(&spec.tenant, &[app.id].into(), now).with_app(spec, Some(app), replicas)
         })
     }
@@ -147,6 +167,7 @@ impl Model {
         change: &Change,
         replaced: &BTreeSet<AppId>,
         now: Timestamp,
+        planned: &[PlannedImage],
     ) -> Result<(), Refusal> {
         let specs = change.specs().into_iter().filter(|spec| spec.tenant == tenant);
         let apps: Vec<_> = specs.map(|spec| (spec, self.app_named(spec))).collect();
@@ -156,43 +177,48 @@ impl Model {
             }
             None => format!("tenant {tenant}"),
         };
-        self.check_disk_growth(tenant, &subject, now, || {
-            apps.iter().fold(self.need_without(tenant, replaced, now), |need, (spec, known)| {
+        self.check_disk_growth(tenant, &subject, now, planned, || {
+            let images = self.image_space(tenant, planned);
+            apps.iter().fold(DiskNeed { images, ..self.need_without(tenant, replaced, now) }, |need, (spec, known)| {
                 need.with_app(spec, *known, least_replicas(spec, *known, now))
             })
         })
     }
 
     /// A tenant that is above a lowered quota can still make the changes that do not raise its need.
+    /// The `planned` images count as stored before the change.
     fn check_disk_growth(
         &self,
         tenant: &str,
         subject: &str,
         now: Timestamp,
+        planned: &[PlannedImage],
         after: impl FnOnce() -> DiskNeed,
     ) -> Result<(), Refusal> {
         let Some(limit) = self.disk_limit(tenant) else { return Ok(()) };
         let after = after();
-        if after.total() > limit.0.into() && after.total() > self.disk_need(tenant, now).total() {
+        let before = || DiskNeed { images: self.image_space(tenant, planned), ..self.disk_need(tenant, now) };
+        if after.total() > limit.0.into() && after.total() > before().total() {
             return Err(over_quota(subject, &after.describe(), &limit.to_string()));
         }
         Ok(())
     }
 
     fn need_without(&self, tenant: &str, left_out: &BTreeSet<AppId>, now: Timestamp) -> DiskNeed {
-        let images = DiskNeed { images: self.image_space(tenant, None), ..DiskNeed::default() };
+        let images = DiskNeed { images: self.image_space(tenant, &[]), ..DiskNeed::default() };
         let apps = self.apps_of(tenant).filter(|app| !left_out.contains(&app.id));
         apps.fold(images, |need, app| need.with_app(&app.current.spec, Some(app), app.declared_replicas(now)))
     }
 
-    /// Returns the size of the tenant's own images, optionally with one more key, digest and size. An image with
-    /// several names counts once.
-    fn image_space(&self, tenant: &str, added: Option<(&str, BTreeSet<&str>, Bytes)>) -> u128 {
-        let replaced = added.as_ref().map(|(key, ..)| *key);
-        let own = self.own_images(tenant).filter(|(key, _)| replaced != Some(key.as_str()));
-        let kept = own.map(|(_, image)| (image.manifest_digests().collect(), image.size));
-        let sizes: BTreeMap<BTreeSet<&str>, Bytes> =
-            kept.chain(added.map(|(_, digests, size)| (digests, size))).collect();
+    /// Returns the size of the tenant's own images, once the planned ones are stored. An image with several names
+    /// counts once.
+    fn image_space(&self, tenant: &str, planned: &[PlannedImage]) -> u128 {
+        let own = planned.iter().filter(|image| key_tenant(&image.key) == Some(tenant));
+        let added = own.map(|image| (&image.key, (image.digests.iter().map(String::as_str).collect(), image.size)));
+        let added: BTreeMap<_, _> = added.collect();
+        let staying = self.own_images(tenant).filter(|(key, _)| !added.contains_key(key));
+        let kept = staying.map(|(_, image)| (image.manifest_digests().collect(), image.size));
+        let sizes: BTreeMap<BTreeSet<&str>, Bytes> = kept.chain(added.values().cloned()).collect();
         sizes.into_values().map(|size| u128::from(size.0)).sum()
     }
 }

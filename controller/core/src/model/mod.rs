@@ -21,6 +21,7 @@ pub mod permitted;
 pub mod pools;
 pub mod quota;
 mod release;
+mod restored_images;
 pub mod revocations;
 pub mod rollout;
 pub mod route_index;
@@ -164,6 +165,9 @@ pub struct App {
     /// Recorded for an app without `resources.memory`. No agent could report it while the app has no replica.
     #[serde(default)]
     pub memory_peak: Option<MemoryPeak>,
+    /// A rollback has restored its image, and no image was stored under that name since. See [`Model::restored_image`].
+    #[serde(default)]
+    pub keeps_restored_image: bool,
 }
 
 /// The most memory that an app's replicas have needed lately.

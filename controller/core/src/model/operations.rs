@@ -10,11 +10,14 @@
 
 use std::collections::BTreeMap;
 
-use bellows_types::{NodeId, OperationId, Timestamp, VolumeGeneration};
+use bellows_types::{Millis, NodeId, OperationId, Timestamp, VolumeGeneration};
 use serde::{Deserialize, Serialize};
 
 use super::Model;
 use super::volumes::VolumeRecord;
+
+/// For operations that move no volume, and as the fixed part of the others.
+pub const OPERATION_TIME: Millis = Millis(30 * 60_000);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {

@@ -9,6 +9,7 @@ use bellows_types::{AppSpec, Bytes, CpuMilli, Resources, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::command::{Change, Refusal};
+use super::disk_quota::PlannedImage;
 use super::disk_quota::replica_disk;
 use super::operations::{Operation, Transfer, TransferSource, Work};
 use super::{App, Model, object_key, split_key};
@@ -214,7 +215,14 @@ impl Model {
         highest.map_or(spec.priority, |highest| highest.min(spec.priority))
     }
 
-    pub fn check_quotas(&self, change: &Change, now: Timestamp, in_use: MemoryInUse<'_>) -> Result<(), Refusal> {
+    /// `planned` counts as stored.
+    pub fn check_quotas(
+        &self,
+        change: &Change,
+        now: Timestamp,
+        in_use: MemoryInUse<'_>,
+        planned: &[PlannedImage],
+    ) -> Result<(), Refusal> {
         match change {
             _ if self.access.quotas.is_empty() => Ok(()),
             Change::ScaleApp { tenant, name, replicas, .. } => self.check_count(tenant, name, *replicas, now, in_use),
@@ -227,7 +235,7 @@ impl Model {
             ),
             Change::ApplyApp { .. } | Change::ApplyApps { .. } => {
                 let tenants: BTreeSet<&String> = change.specs().into_iter().map(|spec| &spec.tenant).collect();
-                tenants.into_iter().try_for_each(|tenant| self.check_declarations(tenant, change, now, in_use))
+                tenants.into_iter().try_for_each(|tenant| self.check_declarations(tenant, change, now, in_use, planned))
             }
             Change::RegisterImage { name, digest, manifests, size, .. } => self.check_image_space(
                 name,
@@ -284,6 +292,7 @@ impl Model {
         change: &Change,
         now: Timestamp,
         in_use: MemoryInUse<'_>,
+        planned: &[PlannedImage],
     ) -> Result<(), Refusal> {
         let Some(limits) = self.access.quotas.get(tenant) else { return Ok(()) };
         let before = self.declared_use(tenant, now, in_use);
@@ -306,7 +315,7 @@ impl Model {
         }
         let others = self.apps_of(tenant).filter(|app| !replaced.contains(&app.id));
         limits.check_growth(&subject, before, others.fold(after, |sum, app| sum + app.declared_use(now, in_use)))?;
-        self.check_disk_of_apps(tenant, change, &replaced, now)?;
+        self.check_disk_of_apps(tenant, change, &replaced, now, planned)?;
         self.check_volume_space(tenant, &volumes)
     }
 

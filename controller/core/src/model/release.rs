@@ -98,6 +98,12 @@ impl App {
         *self.current.spec == *spec && !matches!(spec.scale, Scale::Fixed { replicas } if replicas != self.wanted)
     }
 
+    /// Returns whether the spec is its newest revision with the number of replicas that it has now.
+    pub fn is_as_scaled(&self, spec: &AppSpec) -> bool {
+        let is_scaled = self.current.spec.scale != spec.scale && spec.scale == Scale::Fixed { replicas: self.wanted };
+        self.is_as_declared(spec) || (is_scaled && self.with_wanted(*self.current.spec.clone()) == *spec)
+    }
+
     /// Returns the override of its policy, unless that has expired.
     pub fn override_at(&self, now: Timestamp) -> Option<ScaleOverride> {
         self.scale_override.filter(|one| now < one.until)

@@ -7,6 +7,7 @@ use bellows_types::app::mounts::SecretMount;
 use bellows_types::{AppSpec, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::operations::Work;
 use super::{App, Model, object_key, split_key, with_tenant_flag};
 
 /// Older versions are kept only while a revision names them.
@@ -17,6 +18,15 @@ pub struct SecretVersion {
     pub version: u32,
     pub value: SealedSecret,
     pub at: Timestamp,
+}
+
+/// A version of a secret that is stored together with apps.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewSecret {
+    pub key: String,
+    /// The specs of the apps name it, so the proposer chooses it.
+    pub version: u32,
+    pub value: SealedSecret,
 }
 
 /// A secret that is encrypted with the cluster key. The log and snapshots hold secrets only in this form.
@@ -95,6 +105,19 @@ impl Model {
 
     pub fn secret_version(&self, key: &str, version: u32) -> Option<&SecretVersion> {
         self.secrets.get(key)?.iter().rfind(|one| one.version == version)
+    }
+
+    /// Returns the version that applying a file gives the app with this name, unless the secret is set at the same time.
+    ///
+    /// Setting a secret is what rolls a version out. An app therefore keeps its own, which a rollback may have restored.
+    pub fn secret_to_apply(&self, app: &str, key: &str) -> Option<&SecretVersion> {
+        let (tenant, name) = split_key(key);
+        let is_being_set =
+            self.operations.values().any(|one| matches!(&one.work, Work::SecretRollout(other) if other == key));
+        let id = self.app_names.get(&(tenant.to_owned(), app.to_owned())).filter(|_| !is_being_set);
+        let app = id.and_then(|id| self.apps.get(id));
+        let own = app.and_then(|app| app.current.spec.secrets().find(|(mount, _)| mount.name == name));
+        own.and_then(|(_, version)| self.secret_version(key, version)).or_else(|| self.newest_secret(key))
     }
 
     /// Describes each secret whose version a spec names and the cluster lacks, as after a restore.

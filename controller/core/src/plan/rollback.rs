@@ -1,16 +1,16 @@
 //! Enforces `rollback_after`.
 
+use bellows_types::Reason;
 use bellows_types::app::Scale;
-use bellows_types::{AppSpec, Reason};
 
 use super::REPEAT_AFTER;
 use super::service::postpone_for_newer_data;
-use crate::admission::ports::split_taken_routes;
+use crate::admission::rollbacks::RestoredSpec;
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
 use crate::ids::AppId;
 use crate::model::command::Change;
-use crate::model::{App, Revision, callers};
+use crate::model::{App, Revision};
 
 /// Returns to the last good revision when the trial has lasted for `rollback_after`.
 pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
@@ -56,39 +56,31 @@ pub fn roll_back_if_due(ctx: &mut LeaderContext<'_>, app: AppId) {
 }
 
 fn propose(ctx: &mut LeaderContext<'_>, declared: &App, good: &Revision, is_first: bool) {
-    let (spec, left_out) = spec_to_return_to(&ctx.view(), declared, good);
+    let restored = spec_to_return_to(&ctx.view(), declared, good);
     if is_first {
-        let without = if left_out.is_empty() { String::new() } else { format!(", without {}", left_out.join(" and ")) };
+        let without = restored.omissions().map(|text| format!(", {text}")).unwrap_or_default();
         let text = format!(
             "revision {} did not work in time; back to revision {}{without}",
             declared.current.number, good.number
         );
         ctx.emit(EventKind::AppChanged, EventSubject::app(declared.id), Reason::new("rolled_back", text));
     }
-    let (digest, expected) = ((ctx.rules.spec_digest)(&spec), Some(declared.generation));
-    ctx.propose(Change::ApplyApp { spec: Box::new(spec), digest, expected });
+    let (digest, expected) = ((ctx.rules.spec_digest)(&restored.spec), Some(declared.generation));
+    ctx.propose(Change::ApplyApp { spec: Box::new(restored.spec), digest, expected });
     ctx.plan_at(declared.id, ctx.now + REPEAT_AFTER);
 }
 
-/// No operator checks this change. So it keeps the number of replicas, allows no caller again, takes no route from another app,
-/// and stays within the quota. Returns what it leaves out for that.
-fn spec_to_return_to(view: &ClusterView<'_>, declared: &App, good: &Revision) -> (AppSpec, Vec<String>) {
-    let mut spec = declared.with_wanted(*good.spec.clone());
-    if let (true, Scale::Fixed { replicas }) = (spec.template.main.mounts.has_one_writer(), &mut spec.scale) {
-        *replicas = (*replicas).min(1);
-    }
-    let room = view.model.room_to_declare(declared, spec.resources(), view.now).unwrap_or(u32::MAX);
-    let least = match &mut spec.scale {
+/// No operator is there to see a refusal, so the spec also stays within the quota.
+fn spec_to_return_to(view: &ClusterView<'_>, declared: &App, good: &Revision) -> RestoredSpec {
+    let mut restored = RestoredSpec::of(view, declared, &good.spec);
+    let room = view.model.room_to_declare(declared, restored.spec.resources(), view.now).unwrap_or(u32::MAX);
+    let least = match &mut restored.spec.scale {
         Scale::Fixed { replicas } => replicas,
         Scale::Auto(policy) => &mut policy.min,
     };
-    let above_quota =
-        (*least > room).then(|| format!("{} of its {least} replicas (the quota allows no more)", *least - room));
-    *least = (*least).min(room);
-    let (free, taken) = split_taken_routes(view, &spec);
-    spec.traffic.routes = free;
-    let routes = taken.iter().map(|route| format!("{} (it is taken now)", route.describe()));
-    let revoked = callers::limit(&mut spec.allow, &declared.current.spec.allow);
-    let revoked = revoked.iter().map(|caller| format!("the revoked caller {caller}"));
-    (spec, routes.chain(revoked).chain(above_quota).collect())
+    if *least > room {
+        restored.left_out.push(format!("{} of its {least} replicas (the quota allows no more)", *least - room));
+        *least = room;
+    }
+    restored
 }

@@ -361,7 +361,13 @@ fn a_secret_is_checked_served_and_replaced_without_a_revision() {
         let Request::Apply { apps, unfit_secrets, .. } = apply(site("default", "web", HOST, "own")) else {
             unreachable!()
         };
-        Request::Apply { apps, unfit_secrets, certificates: [(1, reading)].into(), prune_except: None }
+        Request::Apply {
+            apps,
+            unfit_secrets,
+            certificates: [(1, reading)].into(),
+            prune_except: None,
+            extras: Default::default(),
+        }
     };
     assert!(refusal(&mut cluster, applied(facts(HOST))).contains("there is no secret default/own"));
     cluster.request(set_secret("default/own", 1, facts(HOST)));

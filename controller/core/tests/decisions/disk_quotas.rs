@@ -2,8 +2,9 @@
 
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
-use bellows_core::input::Request;
+use bellows_core::input::{Request, Requester};
 use bellows_core::model::access::AccessChange;
+use bellows_core::model::disk_quota::PlannedImage;
 use bellows_core::model::quota::QuotaLimits;
 use bellows_types::app::{AppSpec, Scale, ScalingPolicy};
 use bellows_types::{Bytes, Millis};
@@ -214,4 +215,28 @@ fn a_run_waits_until_an_image_is_removed() {
     cluster.accept(remove_image("@default/old"));
     cluster.run(Millis(5_000));
     assert_eq!(attempts(&cluster).len(), 1);
+}
+
+#[test]
+fn a_dry_run_counts_the_images_that_are_not_stored_yet() {
+    // The app takes 15, and the first image replaces one of 40.
+    for (sizes, fits) in [([45, 40], true), ([45, 41], false), ([60, 60], false), ([5, 80], true)] {
+        let cluster = &mut cluster_with(100);
+        cluster.accept(image("_built/default/a", "old", 40));
+        let keys = ["_built/default/a", "_built/default/b"];
+        let planned = |index: usize| PlannedImage {
+            key: keys[index].to_owned(),
+            digests: [keys[index].to_owned()].into(),
+            size: size(sizes[index]),
+        };
+        let mut request = apply(on_disk("web", 1));
+        let Request::Apply { extras, .. } = &mut request else { panic!("it applies") };
+        (extras.builds, extras.pulls) = (vec![planned(0)], vec![planned(1)]);
+        let previewed = cluster.core.preview(&Requester::Operator("ann".to_owned()), "", request);
+        assert_eq!(previewed.is_ok(), fits, "{sizes:?}: {previewed:?}");
+
+        let real = [image(keys[0], keys[0], sizes[0]), image(keys[1], keys[1], sizes[1]), apply(on_disk("web", 1))];
+        let is_accepted = |request| !format!("{:?}", cluster.request(request)).contains("OverQuota");
+        assert_eq!(real.into_iter().all(is_accepted), fits, "{sizes:?}");
+    }
 }

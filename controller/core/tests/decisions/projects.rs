@@ -20,7 +20,13 @@ fn service(project: &str, name: &str) -> AppSpec {
 
 fn request(apps: Vec<AppRequest>, kept: Option<&[&str]>) -> Request {
     let prune_except = kept.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
-    Request::Apply { apps, unfit_secrets: Default::default(), certificates: Default::default(), prune_except }
+    Request::Apply {
+        apps,
+        unfit_secrets: Default::default(),
+        certificates: Default::default(),
+        prune_except,
+        extras: Default::default(),
+    }
 }
 
 #[track_caller]

@@ -373,11 +373,12 @@ impl Operator for OperatorService {
     async fn list_secrets(&self, request: Request<proto::TenantRequest>) -> GrpcAnswer<proto::ListSecretsResponse> {
         let (by, message) = ApiCall::split(request)?;
         let selected = in_tenant(by.whole_tenant(message.tenant)?);
-        let secrets = self.0.driver.read(move |core| {
+        let listed = self.0.driver.read(move |core| {
             let keys = core.model().secrets.keys().filter(|key| selected(key));
-            keys.map(|key| secrets::describe(core.model(), key)).collect()
+            let secrets = keys.map(|key| secrets::describe(core.model(), key)).collect();
+            proto::ListSecretsResponse { secrets, feature_level: core.model().group.level_in_use() }
         });
-        Ok(Response::new(proto::ListSecretsResponse { secrets: secrets.await? }))
+        listed.await.map(Response::new)
     }
 
     async fn remove_secret(&self, request: Request<proto::ObjectRequest>) -> GrpcAnswer<proto::Removed> {

@@ -212,6 +212,7 @@ fn app() -> impl Strategy<Value = App> {
     (any::<(u32, u64, u32)>(), revision(), of(revision()), of(revision()), counted, rollout()).prop_map(
         |((id, generation, wanted), current, previous, last_good, counted, rollout)| App {
             memory_peak: (wanted % 2 == 0).then_some(MemoryPeak { bytes: Bytes(generation), revision: current.number }),
+            keeps_restored_image: wanted % 3 == 0,
             rollout,
             id: AppId(id),
             generation: Generation(generation),

@@ -4,6 +4,7 @@ use bellows_core::model::command::{
     AdoptedRevision, AppDeclaration, Change, OperationStart, OperationStep, UnknownNode,
 };
 use bellows_core::model::operations::{Operation, OperationPhase, Transfer, TransferSource, Work};
+use bellows_core::model::secrets::NewSecret;
 use bellows_core::model::volumes::{VolumeFile, VolumeRecord};
 use bellows_types::*;
 use proptest::array::uniform2;
@@ -78,6 +79,10 @@ pub(super) fn operation() -> impl Strategy<Value = Operation> {
     )
 }
 
+fn new_secret(key: &str, version: u32) -> NewSecret {
+    NewSecret { key: key.to_owned(), version, value: bellows_core::model::SealedSecret(key.into()) }
+}
+
 fn declaration() -> impl Strategy<Value = AppDeclaration> {
     (spec(), digest(), expected()).prop_map(|(spec, digest, expected)| AppDeclaration { spec, digest, expected })
 }
@@ -101,6 +106,8 @@ pub(super) fn change_of_operations() -> BoxedStrategy<Change> {
         (vec(declaration(), 0..3), btree_map(word(), node(), 0..3), any::<u64>()).prop_map(
             |(apps, new_volumes, fingerprint)| Change::ApplyApps {
                 removed: new_volumes.values().map(|node| AppId(node.0)).collect(),
+                secrets: new_volumes.iter().map(|(key, node)| new_secret(key, node.0)).collect(),
+                is_rollback: fingerprint % 2 == 0,
                 apps,
                 new_volumes,
                 fingerprint

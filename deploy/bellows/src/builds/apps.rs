@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bellows_appfile::{DeclaredApp, ImageBuild};
-use bellows_proto::operator::Image;
+use bellows_proto::operator::{Image, ImageToBuild, RegisterImageRequest};
 use bellows_proto::types::AppSpec;
 use bellows_types::image_name::{NOT_BUILT, short_name};
 use clap::Args;
 
 use super::dockerfile::DockerfileNeeds;
-use super::{BuilderFlag, NamedBuild, build_and_load};
-use crate::cluster_images::cluster_images;
+use super::{BuildPurpose, BuilderFlag, NamedBuild, build_and_load};
+use crate::cluster_images::{ClusterImages, cluster_images};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output;
-use crate::verbs::image_load;
+use crate::verbs::image_load::{self, Upload};
 
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct BuildFlags {
@@ -28,24 +28,39 @@ pub struct BuildFlags {
     builder: BuilderFlag,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ApplyMode {
+    Apply,
+    /// Also checks that the cluster would accept the built images.
+    DryRun,
+    /// Builds nothing.
+    Diff,
+}
+
+pub struct AppsWithImages {
+    /// Each that names a built image has its digest, so the controller asks no registry for it.
+    pub specs: Vec<AppSpec>,
+    /// What a dry run would have loaded.
+    pub builds: Vec<ImageToBuild>,
+}
+
 /// The flags of `bellows apply` that affect builds.
 pub struct AppBuildOptions {
     pub flags: BuildFlags,
-    pub dry_run: bool,
+    pub mode: ApplyMode,
     pub pull: bool,
 }
 
-/// Returns the specs. Each that names a built image has its digest, so the controller asks no registry for it.
 pub async fn provide_images(
     apps: Vec<DeclaredApp>,
     options: AppBuildOptions,
     connection: &mut Connection,
     globals: &Globals,
-) -> Result<Vec<AppSpec>, Failure> {
+) -> Result<AppsWithImages, Failure> {
     let mut builds = distinct_builds(&apps)?;
     let mut specs: Vec<AppSpec> = apps.into_iter().map(|app| app.spec).collect();
     if builds.is_empty() {
-        return Ok(specs);
+        return Ok(AppsWithImages { specs, builds: Vec::new() });
     }
     let listed = cluster_images(connection).await?;
     let mut images = BTreeMap::<&str, Vec<&Image>>::new();
@@ -69,12 +84,18 @@ pub async fn provide_images(
         named.names.retain(|name| options.flags.build || named.build.always || find(name).is_none());
     }
     let builds = with_bases_first(builds, options.pull);
-    if options.dry_run {
+    let mut planned = Vec::new();
+    if options.mode != ApplyMode::Apply {
         for named in builds.iter().filter(|_| !globals.json()) {
             output::message!("note: {} would be built from {}", named.title(), named.build.context);
         }
+        if options.mode == ApplyMode::DryRun && !builds.is_empty() {
+            planned = plan_loads(&builds, &specs, &listed, options.flags.builder, connection, globals).await?;
+        }
     } else if !builds.is_empty() {
-        let uploads = build_and_load(&builds, &listed.architectures, options.flags.builder, connection, globals).await;
+        let builder = options.flags.builder;
+        let uploads =
+            build_and_load(&builds, &listed.architectures, builder, BuildPurpose::Load, connection, globals).await;
         for upload in uploads.map_err(|failure| failure.hint("no app was changed"))? {
             output::message!("{}", image_load::text(&upload));
             digests.extend(
@@ -88,7 +109,36 @@ pub async fn provide_images(
             spec.image_digest.clone_from(digest);
         }
     }
-    Ok(specs)
+    Ok(AppsWithImages { specs, builds: planned })
+}
+
+/// Describes the images that `apply` would load. Only a disk quota needs their sizes, which only a build tells.
+async fn plan_loads(
+    builds: &[NamedBuild],
+    specs: &[AppSpec],
+    cluster: &ClusterImages,
+    builder: BuilderFlag,
+    connection: &Connection,
+    globals: &Globals,
+) -> Result<Vec<ImageToBuild>, Failure> {
+    let mut tenants = specs.iter().map(|spec| &spec.tenant).chain([&globals.tenant]);
+    if !tenants.any(|tenant| cluster.tenants_with_disk_quota.contains(tenant)) {
+        let named = |name: &String| {
+            let image =
+                RegisterImageRequest { tenant: connection.named_tenant(), name: name.clone(), ..Default::default() };
+            ImageToBuild { image: Some(image), size_bytes: 0 }
+        };
+        return Ok(builds.iter().flat_map(|build| &build.names).map(named).collect());
+    }
+    let mut planned = Vec::new();
+    for Upload { image, .. } in
+        build_and_load(builds, &cluster.architectures, builder, BuildPurpose::Measure, connection, globals).await?
+    {
+        let size_bytes = image.all().map(|one| one.bytes).sum();
+        let requests = image.names.iter().map(|name| image_load::registration(connection, name, &image));
+        planned.extend(requests.map(|request| ImageToBuild { image: Some(request), size_bytes }));
+    }
+    Ok(planned)
 }
 
 /// Merges equal builds, and keeps the order of the files.

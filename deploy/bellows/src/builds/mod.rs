@@ -84,6 +84,14 @@ fn cannot_build(build: &NamedBuild, failure: Failure) -> Failure {
     failure.context(&format!("cannot build {}", build.title()))
 }
 
+/// What happens with built images.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum BuildPurpose {
+    Load,
+    /// A dry run needs their sizes, and sends nothing.
+    Measure,
+}
+
 /// Returns one upload for each build with names.
 ///
 /// All inputs are checked first, because builds take long. Images are sent last, so that a failed build changes no name in the cluster.
@@ -91,6 +99,7 @@ pub async fn build_and_load(
     builds: &[NamedBuild],
     cluster: &BTreeSet<Architecture>,
     choice: BuilderFlag,
+    purpose: BuildPurpose,
     connection: &Connection,
     globals: &Globals,
 ) -> Result<Vec<Upload>, Failure> {
@@ -119,7 +128,7 @@ pub async fn build_and_load(
         results[build].push((target, id));
     }
 
-    let mut loader = BuiltImageLoader { builder, runner, connection, globals };
+    let mut loader = BuiltImageLoader { builder, runner, purpose, connection, globals };
     loader.connection.set_response_timeout(UPLOAD_TIMEOUT);
     let mut uploads = Vec::new();
     for (build, ids) in builds.iter().zip(results).filter(|(build, _)| !build.names.is_empty()) {
@@ -134,6 +143,7 @@ pub async fn build_and_load(
 struct BuiltImageLoader<'g> {
     builder: Builder,
     runner: BuilderRunner,
+    purpose: BuildPurpose,
     connection: Connection,
     globals: &'g Globals,
 }
@@ -148,8 +158,10 @@ impl BuiltImageLoader<'_> {
             parts.push(self.send(id.trim(), target, names).await?);
         }
         let upload = parts.into_iter().reduce(Upload::merged).expect("a build has at least one target");
-        let register = image_load::register(&mut self.connection, &upload.image, self.globals);
-        self.runner.unless_interrupted(register).await??;
+        if self.purpose == BuildPurpose::Load {
+            let register = image_load::register(&mut self.connection, &upload.image, self.globals);
+            self.runner.unless_interrupted(register).await??;
+        }
         Ok(upload)
     }
 
@@ -159,7 +171,7 @@ impl BuiltImageLoader<'_> {
         loop {
             let folder = temporary_folder()?;
             self.export(id, folder.path(), &layers).await?;
-            let send = send_export(folder.path(), target, names, &mut self.connection, self.globals);
+            let send = send_export(folder.path(), target, names, self.purpose, &mut self.connection, self.globals);
             match self.runner.unless_interrupted(send).await? {
                 Ok(upload) => return Ok(upload),
                 Err(ExportError::Image(ImageError::MissingMember { .. })) if !layers.is_empty() => layers.clear(),
@@ -195,6 +207,7 @@ async fn send_export(
     folder: &Path,
     target: &BuildTarget,
     names: &[String],
+    purpose: BuildPurpose,
     connection: &mut Connection,
     globals: &Globals,
 ) -> Result<Upload, ExportError> {
@@ -205,6 +218,9 @@ async fn send_export(
     let mut image = checked.images.pop().expect("the default selector chooses one image");
     target.check_result(image.architecture).map_err(ExportError::Other)?;
     image.names = names.to_vec();
+    if purpose == BuildPurpose::Measure {
+        return Ok(Upload::unsent(image));
+    }
     let blobs = image_load::missing_blobs(connection, &store, &image).await.map_err(ExportError::Other)?;
     checked.provide(&blobs).map_err(ExportError::Image)?;
     image_load::upload(connection, &store, image, &blobs, globals).await.map_err(ExportError::Other)

@@ -5,13 +5,13 @@ use std::time::Instant;
 
 use bellows_appfile::DeclaredApp;
 use bellows_proto::operator::{AppChanged, AppToApply, ApplyAppsRequest, ListNodesRequest};
-use bellows_proto::operator::{ApplyAppsResponse, ListPoolsRequest, Node, PrunedApp};
+use bellows_proto::operator::{ApplyAppsResponse, ImageToBuild, ListPoolsRequest, Node, PrunedApp};
 use bellows_proto::types::{AppSpec, app_spec};
 use clap::Args;
 
 use super::apply_project;
 use crate::appfile::{self, ComposeFlags, ProjectExtras};
-use crate::builds::apps::{AppBuildOptions, BuildFlags, provide_images};
+use crate::builds::apps::{AppBuildOptions, ApplyMode, AppsWithImages, BuildFlags, provide_images};
 use crate::connection::{self, Connection};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -75,8 +75,8 @@ pub struct ApplyArgs {
 }
 
 impl ApplyArgs {
-    fn build_options(&self) -> AppBuildOptions {
-        AppBuildOptions { flags: self.builds, dry_run: self.dry_run, pull: self.pull }
+    fn build_options(&self, mode: ApplyMode) -> AppBuildOptions {
+        AppBuildOptions { flags: self.builds, mode, pull: self.pull }
     }
 }
 
@@ -84,8 +84,10 @@ pub async fn run(arguments: ApplyArgs, globals: &Globals) -> Result<(), Failure>
     let (apps, extras) = read(&arguments, globals)?;
     let mut connection = Connection::open(globals)?;
     arguments.waiting.limit(&mut connection);
-    let specs = provide_images(apps, arguments.build_options(), &mut connection, globals).await?;
-    let changes = apply(&mut connection, &specs, &extras, &arguments, globals).await?;
+    let mode = if arguments.dry_run { ApplyMode::DryRun } else { ApplyMode::Apply };
+    let AppsWithImages { specs, builds } =
+        provide_images(apps, arguments.build_options(mode), &mut connection, globals).await?;
+    let changes = apply(&mut connection, &specs, builds, &extras, &arguments, globals).await?;
     for (index, change) in changes.iter().enumerate().filter(|_| !globals.json()) {
         output::line(&specs.get(index).map_or_else(|| removal_text(change), |spec| text(change, spec)))?;
         output::text(change.diff.as_deref().unwrap_or_default())?;
@@ -126,8 +128,9 @@ pub async fn diff(DiffArgs { files, compose, exit_code, prune }: DiffArgs, globa
     };
     let (apps, extras) = read(&arguments, globals)?;
     let mut connection = Connection::open(globals)?;
-    let specs = provide_images(apps, arguments.build_options(), &mut connection, globals).await?;
-    let changes = apply(&mut connection, &specs, &extras, &arguments, globals).await?;
+    let AppsWithImages { specs, builds } =
+        provide_images(apps, arguments.build_options(ApplyMode::Diff), &mut connection, globals).await?;
+    let changes = apply(&mut connection, &specs, builds, &extras, &arguments, globals).await?;
     let text: String = changes.iter().filter_map(|change| change.diff.as_deref()).collect();
     if globals.json() {
         output::json(&changes)?
@@ -174,6 +177,7 @@ fn read(arguments: &ApplyArgs, globals: &Globals) -> Result<(Vec<DeclaredApp>, P
 async fn apply(
     connection: &mut Connection,
     specs: &[AppSpec],
+    builds: Vec<ImageToBuild>,
     extras: &ProjectExtras,
     arguments: &ApplyArgs,
     globals: &Globals,
@@ -187,11 +191,13 @@ async fn apply(
         pull: arguments.pull,
         prune: arguments.prune,
         keep: extras.inactive_apps.clone(),
+        builds,
         ..Default::default()
     };
     let request = apply_project::with_secrets(connection, request, extras, globals).await?;
-    let ApplyAppsResponse { apps: responses, pruned } =
-        connection.call(async |client| client.apply_apps(request.clone()).await).await?;
+    let answer = connection.call(async |client| client.apply_apps(request.clone()).await).await;
+    let explain = |failure| if request.secrets.is_empty() { failure } else { apply_project::explain_denial(failure) };
+    let ApplyAppsResponse { apps: responses, pruned, secrets } = answer.map_err(explain)?;
     let mut changes = Vec::new();
     for (spec, response) in specs.iter().zip(&responses) {
         if !response.notice.is_empty() && !globals.json() {
@@ -207,6 +213,7 @@ async fn apply(
         let change = views::change(response.clone(), &spec.tenant, &spec.name);
         changes.push(views::ChangeView { dry_run: arguments.dry_run, diff, changed, ..change });
     }
+    apply_project::report_secrets(&mut changes, specs, &secrets, globals);
     apply_project::add_notes(&mut changes, extras);
     changes.extend(pruned.iter().filter_map(|app| views::removal(app, arguments.dry_run)));
     if arguments.waiting.wait {
@@ -246,7 +253,8 @@ fn wait_target<'a>(spec: &'a AppSpec, response: &AppChanged) -> WaitTarget<'a> {
 
 fn text(change: &views::ChangeView, spec: &AppSpec) -> String {
     let is_job = matches!(spec.kind, Some(app_spec::Kind::Job(_)));
-    let replicas = match &spec.scale {
+    let kept = change.replicas.map(app_spec::Scale::Replicas);
+    let replicas = match kept.as_ref().or(spec.scale.as_ref()) {
         _ if is_job => "a job".to_owned(),
         Some(app_spec::Scale::Elastic(elastic)) => format!("{} to {} replicas", elastic.min, elastic.max),
         Some(app_spec::Scale::Replicas(1)) => "1 replica".to_owned(),

@@ -97,7 +97,15 @@ pub async fn run(arguments: ImageBuildArgs, globals: &Globals) -> Result<(), Fai
     let mut connection = Connection::open(globals)?;
     // An unreachable cluster is reported before the build, which may take minutes.
     let cluster = cluster_images(&mut connection).await?;
-    let uploads = builds::build_and_load(&[build], &cluster.architectures, builder, &connection, globals).await?;
+    let uploads = builds::build_and_load(
+        &[build],
+        &cluster.architectures,
+        builder,
+        builds::BuildPurpose::Load,
+        &connection,
+        globals,
+    )
+    .await?;
     image_load::print(&uploads, false, globals)
 }
 

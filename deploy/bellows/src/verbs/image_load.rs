@@ -107,6 +107,11 @@ pub struct Upload {
 }
 
 impl Upload {
+    /// Describes an image that a dry run has built.
+    pub fn unsent(image: LoadedImage) -> Self {
+        Self { image, blobs: 0, bytes: 0 }
+    }
+
     /// Adds the same image for a further architecture.
     pub fn merged(mut self, other: Self) -> Self {
         self.image.others.push(other.image);
@@ -143,7 +148,7 @@ pub async fn register(connection: &mut Connection, image: &LoadedImage, globals:
     Ok(())
 }
 
-fn registration(connection: &Connection, name: &str, image: &LoadedImage) -> RegisterImageRequest {
+pub fn registration(connection: &Connection, name: &str, image: &LoadedImage) -> RegisterImageRequest {
     RegisterImageRequest {
         tenant: connection.named_tenant(),
         name: name.to_owned(),

@@ -39,6 +39,7 @@ pub mod local;
 pub mod logs;
 pub mod member;
 pub mod metric;
+mod migrate;
 pub mod node_rm;
 pub mod node_state;
 pub mod nodes;

@@ -374,7 +374,7 @@ impl Operator for MockService {
             at_unix_ms: 1_700_000_000_000,
             ..Image::default()
         };
-        Ok(Response::new(ListImagesResponse { images: vec![image], architectures: Vec::new() }))
+        Ok(Response::new(ListImagesResponse { images: vec![image], ..Default::default() }))
     }
 
     type PullImageStream = tokio_stream::Empty<Result<PullProgress, Status>>;
@@ -405,7 +405,7 @@ impl Operator for MockService {
     async fn apply_apps(&self, request: Request<ApplyAppsRequest>) -> RpcResult<ApplyAppsResponse> {
         self.record("ApplyApps", request.get_ref())?;
         let apps = request.get_ref().apps.iter().map(|app| changed(app.expected_generation.unwrap_or(6) + 1));
-        Ok(Response::new(ApplyAppsResponse { apps: apps.collect(), pruned: Vec::new() }))
+        Ok(Response::new(ApplyAppsResponse { apps: apps.collect(), ..Default::default() }))
     }
 
     async fn list_pools(&self, _: Request<ListPoolsRequest>) -> RpcResult<ListPoolsResponse> {

@@ -30,7 +30,7 @@ fn run_script(cluster: &ClusterProcesses, script: &str) -> String {
     text(&output.stdout)
 }
 
-fn two_teams(cluster: &ClusterProcesses) -> [Cli; 2] {
+pub fn two_teams(cluster: &ClusterProcesses) -> [Cli; 2] {
     ["shop", "bank"].map(|tenant| {
         cluster
             .cli

@@ -43,6 +43,7 @@ mod names;
 mod not_ready;
 mod operators;
 mod ordinary;
+mod own_changes;
 mod packaging;
 mod parked;
 mod placement;

@@ -268,3 +268,18 @@ fn unused_images_go_and_damage_is_found() {
     );
     cluster.end();
 }
+
+#[test]
+fn a_dry_run_counts_a_pull_towards_the_disk_quota() {
+    machine(&TOOLS);
+    let registry = TestRegistry::plain();
+    let image = registry.push("team/web:1", "one", &[]);
+    let cluster = start(&registry, 1, &[]);
+    let [ann, _] = super::api::two_teams(&cluster);
+    cluster.cli.json(&["quota", "set", "shop", "--disk=64Ki"]);
+    let file = format!("{{name: web, image: '{image}'}}");
+    for command in [&["apply", "-f", "-", "--dry-run"][..], &["apply", "-f", "-"]] {
+        assert_fails(ann.run_with_input(command, &file), "with this image, tenant shop would have");
+    }
+    cluster.end();
+}

@@ -70,6 +70,7 @@ impl Application<'_> {
     pub(super) fn raise_feature_level(&mut self, level: u32) {
         if level > self.model.group.feature_level {
             self.model.group.feature_level = level;
+            crate::model::migrate::record_rollbacks(self.model);
             let text =
                 format!("all controllers and connected agents offer feature level {level}, which is switched on");
             self.audit(EventKind::ClusterChanged, None, None, "cluster_changed", text);

@@ -8,16 +8,19 @@ use crate::effect::EventKind;
 use crate::ids::{AppId, Generation, NodeId, RevisionNumber, SpecDigest};
 use crate::limits::MAX_REPLICAS;
 use crate::model::checks::{check_fields, check_generation};
-use crate::model::command::{AppDeclaration, Decision, Outcome, Refusal};
+use crate::model::command::{AppDeclaration, Decision, LEADER, Outcome, Refusal};
 use crate::model::release::next_wanted;
 use crate::model::rollout::RolloutPhase;
 use crate::model::runs::AppRuns;
+use crate::model::secrets::NewSecret;
 use crate::model::{App, CountRecord, Revision};
 use bellows_types::app::{AppSpec, Autoscaling, Scale};
 use bellows_types::reason::Reason;
 
 /// With the current and the previous one, ten revisions are kept.
 const MAX_EARLIER_REVISIONS: usize = 8;
+/// The reason code of a count that `bellows scale` has set.
+const SCALED: &str = "scaled";
 
 impl Application<'_> {
     /// Changes nothing before all checks have passed.
@@ -26,17 +29,21 @@ impl Application<'_> {
         apps: &[AppDeclaration],
         new_volumes: &BTreeMap<String, NodeId>,
         removed: &BTreeSet<AppId>,
+        secrets: &[NewSecret],
+        is_rollback: bool,
     ) -> Result<Outcome, Refusal> {
-        self.model.check_apps(apps, new_volumes, removed)?;
+        self.model.check_apps(apps, new_volumes, removed, secrets)?;
+        secrets.iter().for_each(|secret| self.set_secret(&secret.key, Some(secret.value.clone())));
         let mut outcomes: Vec<Outcome> = removed.iter().filter_map(|id| self.remove_by_id(*id)).collect();
         new_volumes.iter().for_each(|(key, node)| self.add_volume(key, *node));
         for app in apps {
             // Only operators apply apps together, so no new secret and no automatic rollback starts a stopped one.
-            outcomes.push(match self.declare(&app.spec, app.digest, None)? {
+            outcomes.push(match self.declare(&app.spec, app.digest, None, is_rollback)? {
                 Outcome::App { app, .. } if self.end_stop(app) => self.outcome_of_stop(app, Some("started")),
                 outcome => outcome,
             });
         }
+        secrets.iter().try_for_each(|secret| self.roll_out_secret(&secret.key))?;
         if outcomes.len() == 1 {
             return Ok(outcomes.remove(0));
         }
@@ -57,7 +64,8 @@ impl Application<'_> {
         if let Some(conflict) = self.model.find_route_conflict(spec) {
             return Err(Refusal::BadSpec(conflict));
         }
-        self.declare(spec, digest, expected)
+        // A new version of a secret is declared in the name of its operator.
+        self.declare(spec, digest, expected, self.command.by == LEADER)
     }
 
     fn declare(
@@ -65,11 +73,16 @@ impl Application<'_> {
         spec: &AppSpec,
         digest: SpecDigest,
         expected: Option<Generation>,
+        is_rollback: bool,
     ) -> Result<Outcome, Refusal> {
-        match self.model.app_named(spec).map(|app| app.id) {
-            None => self.create_app(spec, digest, expected),
-            Some(id) => self.change_app(id, spec, digest, expected),
+        let Some(id) = self.model.app_named(spec).map(|app| app.id) else {
+            return self.create_app(spec, digest, expected);
+        };
+        let outcome = self.change_app(id, spec, digest, expected)?;
+        if is_rollback {
+            self.model.keep_restored_image(id);
         }
+        Ok(outcome)
     }
 
     fn create_app(
@@ -91,6 +104,7 @@ impl Application<'_> {
         let generation = Generation(u64::from(skipped_revision.0) + 1);
         let app = App {
             memory_peak: None,
+            keeps_restored_image: false,
             id,
             generation,
             run: None,
@@ -173,6 +187,7 @@ impl Application<'_> {
         if next.proven {
             app.last_good = Some(next.clone());
         }
+        app.keeps_restored_image &= app.current.spec.template.main.image_digest == spec.template.main.image_digest;
         app.pushed.retain(|name, _| has_pushed_metric(&spec, name));
         app.scale_override
             .take_if(|old| matches!(spec.scale, Scale::Fixed { .. }) || check_replicas(&spec, old.replicas).is_err());
@@ -203,7 +218,7 @@ impl Application<'_> {
         if before == replicas {
             return Ok(started.unwrap_or(Outcome::App { app: id, generation, changed: false }));
         }
-        let counted = self.count_record(Reason::new("scaled", format!("scaled from {before} to {replicas}")));
+        let counted = self.count_record(Reason::new(SCALED, format!("scaled from {before} to {replicas}")));
         let generation = Generation(generation.0 + 1);
         let app = self.app_mut(id);
         (app.wanted, app.counted, app.generation) = (replicas, counted, generation);
@@ -291,7 +306,7 @@ impl Application<'_> {
     }
 }
 
-pub(super) fn check_replicas(spec: &AppSpec, replicas: u32) -> Result<(), Refusal> {
+pub(crate) fn check_replicas(spec: &AppSpec, replicas: u32) -> Result<(), Refusal> {
     let name = &spec.name;
     if spec.job().is_some() {
         return Err(Refusal::BadSpec(format!(
@@ -320,6 +335,16 @@ fn may_be_only_writer(spec: &AppSpec) -> bool {
         spec.volumes().iter().any(|volume| !volume.read_only) || spec.template.main.mounts.has_writable_host_folder();
     let is_single = matches!(spec.scale, Scale::Fixed { replicas: ..=1 });
     writes && is_single && spec.release.recreates && spec.template.project.is_some()
+}
+
+impl App {
+    /// Returns its number of replicas if `bellows scale` has set that, and no file has changed it since.
+    pub fn scaled_count(&self) -> Option<u32> {
+        let scale @ Scale::Fixed { .. } = &self.current.spec.scale else { return None };
+        // A revision that takes the number over replaces the reason by one with two equal numbers.
+        let is_taken_over = self.counted.why == count_reason(scale, Some(self.wanted), self.wanted);
+        (self.counted.why.code == SCALED || is_taken_over).then_some(self.wanted)
+    }
 }
 
 /// Returns why an app file leads to this count.

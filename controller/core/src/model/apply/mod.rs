@@ -27,6 +27,7 @@ use bellows_types::ImageManifests;
 use bellows_types::reason::Reason;
 use bellows_types::time::Timestamp;
 
+pub(crate) use self::apps::check_replicas;
 pub use super::name_match::nearest;
 
 /// `CountRecord::by` of a count that policies decided.
@@ -45,7 +46,7 @@ pub fn apply(model: &mut Model, _index: LogIndex, command: &Command) -> Applied 
     }
     // A rollback by the leader ends a failure, so no quota refuses it.
     let checked =
-        if command.by == LEADER { Ok(()) } else { model.check_quotas(&command.change, command.at, UNMEASURED) };
+        if command.by == LEADER { Ok(()) } else { model.check_quotas(&command.change, command.at, UNMEASURED, &[]) };
     let mut application = Application { model, command, events: Vec::new() };
     let outcome = checked.and_then(|()| application.run(&command.change)).unwrap_or_else(Outcome::Refused);
     let events = application.events;
@@ -92,6 +93,8 @@ fn store_reply(model: &mut Model, command: &Command, outcome: &Outcome) {
             new_volumes: BTreeMap::new(),
             removed: Default::default(),
             fingerprint: *fingerprint,
+            secrets: Vec::new(),
+            is_rollback: false,
         },
         other => other.clone(),
     };
@@ -157,7 +160,9 @@ impl Application<'_> {
             Change::RaiseFeatureLevel(level) => self.raise_feature_level(*level),
             Change::KeepFiles(kept) => return self.keep_files(kept),
             Change::Retired(change) => self.apply_retired(change)?,
-            Change::ApplyApps { apps, new_volumes, removed, .. } => return self.apply_apps(apps, new_volumes, removed),
+            Change::ApplyApps { apps, new_volumes, removed, secrets, is_rollback, .. } => {
+                return self.apply_apps(apps, new_volumes, removed, secrets, *is_rollback);
+            }
             Change::SkipIds { incarnation } => self.skip_ids(*incarnation),
             Change::AwaitNodes { added, removed } => self.await_nodes(added, removed),
             Change::RecordVolume { key, generation, node, size } => self.record_volume(key, *generation, *node, *size),
@@ -228,6 +233,7 @@ impl Application<'_> {
         let text = format!("image {name} stored as {}", image.digest);
         self.isolate_owner(name);
         self.model.images.insert(name.to_owned(), image);
+        self.model.release_restored_images(name);
         self.audit(EventKind::ImageChanged, None, None, "image_stored", text);
     }
 

@@ -6,7 +6,7 @@ use super::{Application, forget_oldest};
 use crate::effect::EventKind;
 use crate::limits::MAX_ENDED_OPERATIONS;
 use crate::model::command::{OperationStart, OperationStep, Outcome, Refusal};
-use crate::model::operations::{Operation, OperationPhase, Transfer, TransferSource, Work};
+use crate::model::operations::{OPERATION_TIME, Operation, OperationPhase, Transfer, TransferSource, Work};
 use crate::model::volumes::{REPLACED_DATA_KEPT, VolumeFile};
 
 impl Application<'_> {
@@ -39,6 +39,15 @@ impl Application<'_> {
         self.model.operations.insert(id, operation);
         self.audit(EventKind::ClusterChanged, None, None, "operation_started", text);
         Ok(Outcome::Operation { id })
+    }
+
+    /// Starts an operation that gives the newest version of a secret to the apps that lack it, if there are any.
+    pub(super) fn roll_out_secret(&mut self, key: &str) -> Result<(), Refusal> {
+        if self.model.apps_behind_secret(key).next().is_none() {
+            return Ok(());
+        }
+        let (work, deadline) = (Work::SecretRollout(key.to_owned()), self.command.at + OPERATION_TIME);
+        self.start_operation(&OperationStart { work, parent: None, deadline, warning: None, with: None }).map(drop)
     }
 
     /// Each attempt gets generations of its own, so that what a failed one has left is never taken for the result of another.

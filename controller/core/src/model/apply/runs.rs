@@ -96,6 +96,7 @@ impl Application<'_> {
         };
         let entry = App {
             memory_peak: None,
+            keeps_restored_image: false,
             id,
             generation: Generation(1),
             current: self.revision(&start.declaration.spec, start.declaration.digest, start.revision),

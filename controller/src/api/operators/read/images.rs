@@ -12,6 +12,12 @@ use tonic::Status;
 impl Services {
     pub(crate) async fn list_images(&self, by: &ApiCall, tenant: String) -> Result<ListImagesResponse, Status> {
         let tenant = self.image_owner(by, tenant)?;
+        let own = by.account.tenant().map(str::to_owned);
+        let with_quota = move |core: &Core| {
+            let limited = core.model().access.quotas.iter().filter(|(_, limits)| limits.disk.is_some());
+            limited.map(|(name, _)| name).filter(|name| own.as_ref().is_none_or(|own| own == *name)).cloned().collect()
+        };
+        let tenants_with_disk_quota = self.driver.read(with_quota).await?;
         let read = move |core: &Core| {
             let listed = core.model().listed_images(tenant.as_deref()).into_iter();
             listed.map(|(_, key, image)| image_to_wire(core.model(), tenant.as_deref(), (key, image))).collect()
@@ -21,7 +27,7 @@ impl Services {
             architectures.insert(Architecture::CURRENT);
         }
         let architectures = architectures.iter().map(ToString::to_string).collect();
-        Ok(ListImagesResponse { images: self.driver.read(read).await?, architectures })
+        Ok(ListImagesResponse { images: self.driver.read(read).await?, architectures, tenants_with_disk_quota })
     }
 
     /// A tenant does not see the user names of shared passwords.

@@ -1,8 +1,11 @@
 //! Decides whose images and registry passwords a request means.
 
 use bellows_core::Core;
+use bellows_core::model::disk_quota::PlannedImage;
 use bellows_proto::operator::update_registry_request::Update;
-use bellows_proto::operator::{RegisterImageRequest, RegisterImageResponse, Registry, UpdateRegistryRequest};
+use bellows_proto::operator::{
+    ImageToBuild, RegisterImageRequest, RegisterImageResponse, Registry, UpdateRegistryRequest,
+};
 use bellows_types::Bytes;
 use bellows_types::wire::required;
 use tonic::Status;
@@ -34,6 +37,17 @@ impl Services {
     ) -> Result<(), Status> {
         let image = self.image_name(by, request.tenant, request.name)?;
         self.images.check_space(&image, [vec![request.digest], request.other_digests].concat(), Bytes(bytes)).await
+    }
+
+    /// Converts the images that the client of a dry run would load.
+    pub(crate) fn planned_builds(&self, by: &ApiCall, builds: Vec<ImageToBuild>) -> Result<Vec<PlannedImage>, Status> {
+        let convert = |ImageToBuild { image, size_bytes }| {
+            let RegisterImageRequest { name, digest, tenant, other_digests } = required("builds.image", image)?;
+            let key = self.image_name(by, tenant, name)?.key();
+            let digests = other_digests.into_iter().chain([digest]).collect();
+            Ok(PlannedImage { key, digests, size: Bytes(size_bytes) })
+        };
+        builds.into_iter().map(convert).collect()
     }
 
     pub(crate) async fn register_image(

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use bellows_core::Core;
 use bellows_core::admission::{AdmittedAction, AdmittedApp, AdmittedRequest};
-use bellows_core::input::{AppRequest, Request};
-use bellows_core::model::App;
-use bellows_core::model::command::Outcome;
+use bellows_core::input::{AppRequest, ApplyExtras, Request};
+use bellows_core::model::command::{Change, Outcome};
 use bellows_core::model::grant::AccessTarget;
+use bellows_core::model::secrets::NewSecret;
+use bellows_core::model::{App, split_key};
 use bellows_proto::operator::{
     AppChanged, AppToApply, ApplyAppsRequest, ApplyAppsResponse, ApplyRequest, PromoteRequest, PrunedApp,
-    RestartReplicaResponse, ReviseRequest,
+    RestartReplicaResponse, ReviseRequest, Secret,
 };
-use bellows_types::app::{AppSpec, check_size};
+use bellows_types::app::{AppSpec, Scale, check_size};
 use bellows_types::wire::{convert_required, required};
 use bellows_types::{AppId, Generation, ReplicaId};
 use tonic::Status;
@@ -52,16 +53,22 @@ impl Services {
         };
         let volumes: Vec<_> = request.apps.iter().map(|app| app.spec.as_ref()?.image_volumes.clone()).collect();
         let mut apps: Vec<AppRequest> = request.apps.into_iter().map(convert).collect::<Result<_, _>>()?;
+        let secrets = self.project_secrets(by, request.secrets).await?;
+        let builds = if request.dry_run { self.planned_builds(by, request.builds)? } else { Vec::new() };
         let specs = apps.iter_mut().map(|app| &mut app.spec).collect();
         let mut images = self.images.resolve_all(specs, request.pull, (!request.dry_run).then_some(by)).await?;
         for ((app, image), volumes) in apps.iter_mut().zip(&mut images).zip(volumes) {
             add_image_facts(app, image.facts.take(), volumes)?;
         }
         let egress_notice = self.egress_notice(&apps).await?;
-        let unfit_secrets = self.unfit_secrets(&apps).await?;
+        let unfit_secrets = self.unfit_secrets(&apps, &secrets).await?;
         let certificates = self.route_certificates(&apps).await?;
         let prune_except = request.prune.then(|| request.keep.into_iter().collect());
-        let admitted = Request::Apply { apps, unfit_secrets, certificates, prune_except };
+        let stores_secret = !request.dry_run && secrets.iter().any(|secret| secret.value.is_some());
+        let _in_turn = if stores_secret { Some(self.secret_lock.lock().await) } else { None };
+        let pulls = images.iter_mut().filter_map(|image| image.to_pull.take()).collect();
+        let extras = ApplyExtras { secrets, pulls, builds };
+        let admitted = Request::Apply { apps, unfit_secrets, certificates, prune_except, extras };
         let mut changes = match request.dry_run {
             true => self.dry_run(by, admitted, all_specs).await?,
             false => self.release(by, &request.idempotency_key, admitted).await?,
@@ -125,6 +132,7 @@ impl Services {
         for spec in admission.pruned.iter().map(|app| &app.current.spec) {
             by.notes.object(Some(&spec.tenant), format!("pruned app {}/{}", spec.tenant, spec.name));
         }
+        let secrets = new_secrets(&admission.action);
         let outcome = match admission.action {
             AdmittedAction::Answer(outcome) => accepted(outcome)?,
             _ => {
@@ -139,17 +147,22 @@ impl Services {
         Ok(ApplyAppsResponse {
             apps: self.released(admission.apps, outcome).await?,
             pruned: admission.pruned.iter().map(pruned_to_wire).collect(),
+            secrets,
         })
     }
 
     async fn dry_run(&self, by: &ApiCall, request: Request, all_specs: bool) -> Result<ApplyAppsResponse, Status> {
-        let AdmittedRequest { apps, pruned, .. } = self.preview(by, "", request).await?;
+        let AdmittedRequest { action, apps, pruned, .. } = self.preview(by, "", request).await?;
         let row = move |core: &Core, app: &AdmittedApp| AppChanged {
             spec: (all_specs || app.changed).then(|| (&app.spec).into()),
             ..admitted_state(core.model().app_named(&app.spec), app)
         };
         let apps = self.driver.read(move |core| apps.iter().map(|app| row(core, app)).collect()).await?;
-        Ok(ApplyAppsResponse { apps, pruned: pruned.iter().map(pruned_to_wire).collect() })
+        Ok(ApplyAppsResponse {
+            apps,
+            pruned: pruned.iter().map(pruned_to_wire).collect(),
+            secrets: new_secrets(&action),
+        })
     }
 
     /// Returns the apps as `outcome` has left them.
@@ -179,11 +192,12 @@ fn app_request(by: &ApiCall, app: AppToApply) -> Result<AppRequest, Status> {
     by.check(AccessTarget::App(&spec.tenant, &spec.name))?;
     check_size(&spec).map_err(|error| error.within("spec"))?;
     let default_memory = spec.default_memory;
+    let default_replicas = spec.default_replicas;
     let ports_without_protocol = spec.ports_without_protocol.iter().copied().collect();
     let spec: AppSpec = convert_required("spec", Some(spec))?;
     check_name("spec.image", spec.template.main.image.clone())?;
     let expected = app.expected_generation.map(Generation);
-    Ok(AppRequest { expected, default_memory, ports_without_protocol, ..spec.into() })
+    Ok(AppRequest { expected, default_memory, default_replicas, ports_without_protocol, ..spec.into() })
 }
 
 fn admitted_state(known: Option<&App>, app: &AdmittedApp) -> AppChanged {
@@ -191,6 +205,10 @@ fn admitted_state(known: Option<&App>, app: &AdmittedApp) -> AppChanged {
         changed: app.changed,
         image_digest: app.spec.template.main.image_digest.clone(),
         notice: app.notices.join("; "),
+        replicas: match app.spec.scale {
+            Scale::Fixed { replicas } => Some(replicas),
+            Scale::Auto(_) => None,
+        },
         ..known.map(state_of).unwrap_or_default()
     }
 }
@@ -212,6 +230,16 @@ pub(crate) fn app_changed(outcome: Outcome) -> Result<AppChanged, Status> {
         }
         _ => Err(Status::invalid_argument("the idempotency key was used for a different request; use a new one")),
     }
+}
+
+fn new_secrets(action: &AdmittedAction) -> Vec<Secret> {
+    let AdmittedAction::Propose(changes) = action else { return Vec::new() };
+    let Some(Change::ApplyApps { secrets, .. }) = changes.last() else { return Vec::new() };
+    let describe = |NewSecret { key, version, .. }: &NewSecret| {
+        let (tenant, name) = split_key(key);
+        Secret { tenant: tenant.to_owned(), name: name.to_owned(), version: *version, ..Secret::default() }
+    };
+    secrets.iter().map(describe).collect()
 }
 
 fn pruned_to_wire(app: &App) -> PrunedApp {

@@ -47,6 +47,23 @@ fn apply_builds_missing_images_and_all_on_request() {
     assert_eq!(project.shell("timer", "cat /version"), "two");
     project.json("rollback web --wait");
     assert_eq!(project.shell("web", "cat /version"), "one");
+    assert_eq!(column(&project.json("apply -f deploy"), "changed"), [false; 3]);
+    assert_eq!(column(&project.json("apply -f deploy --build"), "changed"), [true, false, false]);
+    project.end();
+}
+
+#[test]
+fn a_dry_run_measures_a_build_against_the_disk_quota() {
+    machine(&["buildah", "busybox"]);
+    let project = BuildProject::new();
+    project.write("web/Dockerfile", BASE);
+    project.write("web.yaml", "{name: web, build: web, resources: {log: 64Ki}, logs: {max_size: 1Mi}}");
+    project.json("quota set default --disk=64Ki");
+    assert_fails(&project.run("apply -f web.yaml --dry-run"), "with this image, tenant default would have");
+
+    project.json("quota set default --disk=1Gi");
+    project.json("apply -f web.yaml --dry-run");
+    assert!(!project.json("image ls").to_string().contains("_built"));
     project.end();
 }
 

@@ -1,0 +1,46 @@
+//! Settles the number of replicas of an applied app, and refuses one that its placement rules cannot meet.
+
+use bellows_types::AppSpec;
+use bellows_types::app::Scale;
+
+use crate::context::ClusterView;
+use crate::model::App;
+use crate::model::apply::check_replicas;
+use crate::model::command::Refusal;
+
+/// Gives a file without `replicas` or a policy the number that `bellows scale` has set, if that command would allow it.
+pub(super) fn keep_scaled(view: &ClusterView<'_>, spec: &mut AppSpec) -> Result<(), Refusal> {
+    let is_fixed = spec.job().is_none() && matches!(spec.scale, Scale::Fixed { .. });
+    let Some(replicas) = view.model.app_named(spec).and_then(App::scaled_count).filter(|_| is_fixed) else {
+        return Ok(());
+    };
+    check_replicas(spec, replicas).map_err(|refusal| {
+        Refusal::BadSpec(format!(
+            "spec.replicas: without it, the {replicas} replicas of `bellows scale` stay, but {refusal}"
+        ))
+    })?;
+    spec.scale = Scale::Fixed { replicas };
+    Ok(())
+}
+
+/// Refuses rules that need a second node for an app whose shared volume keeps all replicas on one.
+///
+/// This is no part of `AppSpec::validate`, because stored apps with such rules must still scale and roll back.
+pub(super) fn check_shared_volume(spec: &AppSpec) -> Result<(), Refusal> {
+    let Some(volume) = spec.volumes().iter().find(|volume| volume.shared) else { return Ok(()) };
+    let most = match &spec.scale {
+        Scale::Fixed { replicas } => *replicas,
+        Scale::Auto(bounds) => bounds.highest_max(),
+    };
+    let field = if spec.spread.as_ref().is_some_and(|spread| most > spread.max_skew) {
+        "spread"
+    } else if spec.max_per_node.is_some_and(|limit| most > limit) {
+        "max_per_node"
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::BadSpec(format!(
+        "spec.{field}: all {most} replicas must run on the node of volume {}; remove `{field}`, or keep the data in a database or an object store and remove the volume",
+        volume.name
+    )))
+}
