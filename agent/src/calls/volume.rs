@@ -18,7 +18,8 @@ use crate::event::DriverEvent;
 use crate::volumes::{BackupOutput, CallCancellation, FirstFiles, StreamFormat, VolumeError, VolumeStore};
 use crate::wire::convert::own_manifest;
 
-const CHUNK_BYTES: usize = 256 << 10;
+/// The controller confirms each chunk. On a slow link that shows it to be alive, while a ping would wait behind the data.
+const CHUNK_BYTES: usize = 64 << 10;
 /// An app's writes do not wait longer for a reader that takes nothing.
 const FROZEN_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -35,7 +36,7 @@ impl CallServer {
         let (runtime, events) = (Handle::current(), self.events.clone());
         let work = VolumeWork {
             input: CallReader { inputs, replies: replies.clone(), runtime: runtime.clone(), rest: Cursor::default() },
-            output: CallWriter { chunks, runtime, events, key: label.key.clone(), is_frozen: Cell::new(false) },
+            output: CallWriter { chunks, runtime, events, frozen_volumes: Cell::new(0) },
             cancellation: guard.0.clone(),
             first_files,
             label,
@@ -104,7 +105,7 @@ impl VolumeWork {
         let Ok(operation) = VolumeOperation::try_from(self.call.operation) else { return Err(unknown) };
         match operation {
             VolumeOperation::Unspecified => return store.measure_one(&label.key, None).map(Some),
-            VolumeOperation::Export => return store.export(label, &self.output, cancellation).map(|()| None),
+            VolumeOperation::Export => return self.export(store).map(|()| None),
             VolumeOperation::Send => return store.send(label, self.output.writer(), cancellation).map(|()| None),
             VolumeOperation::Receive => store.stage(label, size, (StreamFormat::Move, self.input), cancellation)?,
             VolumeOperation::Stage => store.stage(label, size, (StreamFormat::Backup, self.input), cancellation)?,
@@ -120,6 +121,13 @@ impl VolumeWork {
         }
         store.measure_one(&label.key, Some(label.generation)).map(Some)
     }
+
+    fn export(&self, store: &VolumeStore) -> Result<(), VolumeError> {
+        let calls = std::iter::once(&self.call).chain(&self.call.together_with);
+        let labels: Vec<_> = calls.map(VolumeLabel::of_call).collect::<Result<_, _>>()?;
+        let format = if self.call.sparse { StreamFormat::SparseBackup } else { StreamFormat::Backup };
+        store.export(&labels, format, &self.output, &self.cancellation)
+    }
 }
 
 /// The output of a call, for a thread that may block.
@@ -127,14 +135,26 @@ struct CallWriter {
     chunks: mpsc::Sender<Vec<u8>>,
     runtime: Handle,
     events: mpsc::Sender<DriverEvent>,
-    key: String,
-    is_frozen: Cell<bool>,
+    frozen_volumes: Cell<usize>,
+}
+
+impl CallWriter {
+    fn send(&self, chunk: Vec<u8>) -> io::Result<()> {
+        let timeout = if self.frozen_volumes.get() > 0 { FROZEN_WRITE_TIMEOUT } else { Duration::MAX };
+        self.runtime.block_on(self.chunks.send_timeout(chunk, timeout)).map_err(|error| match error {
+            SendTimeoutError::Closed(_) => io::Error::other(CallerDisconnected),
+            SendTimeoutError::Timeout(_) => io::Error::other(format!(
+                "the reader took nothing for {} s while the app's writes waited; free space on the node's disk, or read faster",
+                timeout.as_secs()
+            )),
+        })
+    }
 }
 
 impl BackupOutput for CallWriter {
-    fn set_frozen(&self, frozen: bool) {
-        self.is_frozen.set(frozen);
-        if self.events.blocking_send(DriverEvent::VolumeFrozen { key: self.key.clone(), frozen }).is_err() {
+    fn set_frozen(&self, key: &str, frozen: bool) {
+        self.frozen_volumes.update(|count| if frozen { count + 1 } else { count - 1 });
+        if self.events.blocking_send(DriverEvent::VolumeFrozen { key: key.to_owned(), frozen }).is_err() {
             tracing::debug!("an event was dropped: the driver has ended");
         }
     }
@@ -142,20 +162,20 @@ impl BackupOutput for CallWriter {
     fn writer(&self) -> impl Write {
         BufWriter::with_capacity(CHUNK_BYTES, self)
     }
+
+    fn separate(&self) -> io::Result<()> {
+        self.send(Vec::new())
+    }
 }
 
 impl Write for &CallWriter {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let length = data.len().min(CHUNK_BYTES);
-        let timeout = if self.is_frozen.get() { FROZEN_WRITE_TIMEOUT } else { Duration::MAX };
-        match self.runtime.block_on(self.chunks.send_timeout(data[..length].to_vec(), timeout)) {
-            Ok(()) => Ok(length),
-            Err(SendTimeoutError::Closed(_)) => Err(io::Error::other(CallerDisconnected)),
-            Err(SendTimeoutError::Timeout(_)) => Err(io::Error::other(format!(
-                "the reader took nothing for {} s while the app's writes waited; free space on the node's disk, or read faster",
-                timeout.as_secs()
-            ))),
+        // An empty chunk would end the volume.
+        if length > 0 {
+            self.send(data[..length].to_vec())?;
         }
+        Ok(length)
     }
 
     fn flush(&mut self) -> io::Result<()> {

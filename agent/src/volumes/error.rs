@@ -18,6 +18,12 @@ pub(crate) enum VolumeError {
         #[source]
         source: io::Error,
     },
+    #[error("volume {key}")]
+    InGroup {
+        key: String,
+        #[source]
+        source: Box<Self>,
+    },
     #[error("the request is invalid")]
     InvalidCall(#[from] InvalidField),
     #[error("this agent does not know volume operation {0}; upgrade it to the controller's version")]

@@ -7,7 +7,8 @@
 //! | `changes` | creates, grows, renames and deletes files |
 //! | `layers` | the writable layers that outlast their replicas |
 //! | `repairs` | checks of file systems |
-//! | `transfer`, `stream` | moves and backups, and their formats |
+//! | `export`, `transfer` | backups; moves and restores |
+//! | `stream`, `sparse_backup` | their formats |
 //! | `report` | measurements for the leader |
 //!
 //! There are two kinds of locks. One mutex covers the claims, and each decision together with its rename. It is held briefly. Slow work
@@ -16,11 +17,13 @@
 mod changes;
 mod claims;
 mod error;
+mod export;
 mod file_lock;
 mod file_name;
 mod layers;
 mod repairs;
 mod report;
+mod sparse_backup;
 mod stream;
 mod transfer;
 
@@ -44,11 +47,11 @@ pub(crate) use self::claims::UNMANAGED;
 use self::claims::VolumeClaim;
 pub(crate) use self::error::VolumeError;
 use self::error::failed_to;
+pub(crate) use self::export::BackupOutput;
 pub(crate) use self::file_lock::CallCancellation;
 use self::file_lock::FileWork;
 use self::report::FileMeasurement;
 pub(crate) use self::stream::StreamFormat;
-pub(crate) use self::transfer::BackupOutput;
 
 /// Left on the disk for the journal, logs and images.
 const RESERVE_BYTES: u64 = 256 << 20;
@@ -186,4 +189,8 @@ fn sync_folder(folder: &Path) -> Result<(), VolumeError> {
 
 fn inode(path: &Path) -> Result<u64, VolumeError> {
     path.metadata().map(|file| file.ino()).map_err(failed_to("read", path))
+}
+
+fn length(path: &Path) -> Result<u64, VolumeError> {
+    path.metadata().map(|file| file.len()).map_err(failed_to("read", path))
 }

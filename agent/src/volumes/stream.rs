@@ -1,6 +1,7 @@
-//! The formats in which a volume leaves a node. Each is one zstd frame with a checksum.
+//! The formats in which a volume leaves a node. `sparse_backup` has that of today's backups. The other two are one zstd frame with a checksum.
 //!
-//! A backup is the whole file system with zeros for unused blocks. Its frame names the content's size. Stored backups must stay readable.
+//! A backup that version 0.4 can restore is the whole file system with zeros for unused blocks. Its frame names the content's size. Stored
+//! backups must stay readable.
 //!
 //! A move has only the used blocks. Numbers are 64 bits, big-endian:
 //!
@@ -14,19 +15,61 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use bellows_types::backup::SparseHeader;
+
 use super::error::failed_to;
+use super::sparse_backup::{SparseReader, SparseWriter};
 use super::{CallCancellation, VolumeError};
 
 const MAGIC: u64 = u64::from_be_bytes(*b"BLWSMOV1");
-const COMPRESSION_LEVEL: i32 = 1;
+pub(super) const COMPRESSION_LEVEL: i32 = 1;
 const PIECE_BYTES: usize = 128 << 10;
-const MAX_FRAME_HEADER_BYTES: usize = 18;
 static ZEROS: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StreamFormat {
     Backup,
+    SparseBackup,
     Move,
+}
+
+pub(super) trait PieceWriter {
+    /// Offsets must ascend.
+    fn write(&mut self, offset: u64, piece: &[u8]) -> Result<(), VolumeError>;
+    fn finish(&mut self) -> Result<(), VolumeError>;
+}
+
+pub(super) trait PieceReader {
+    /// Returns the length of the volume's file.
+    fn size(&self) -> u64;
+    /// Returns the next piece and its offset; it is empty in place of zeros. Returns `None` only after all checksums have matched.
+    fn next_piece(&mut self) -> io::Result<Option<(u64, &[u8])>>;
+}
+
+pub(super) fn writer<'a>(
+    format: StreamFormat,
+    size: u64,
+    output: impl Write + 'a,
+    cancellation: &'a CallCancellation,
+) -> Result<Box<dyn PieceWriter + 'a>, VolumeError> {
+    Ok(match format {
+        StreamFormat::SparseBackup => Box::new(SparseWriter::new(size, output, cancellation)?),
+        StreamFormat::Backup | StreamFormat::Move => {
+            Box::new(FrameWriter::new(format == StreamFormat::Move, size, output, cancellation)?)
+        }
+    })
+}
+
+/// Reads a backup in either of its formats, or a move.
+pub(super) fn reader<'a>(format: StreamFormat, mut input: impl Read + 'a) -> io::Result<Box<dyn PieceReader + 'a>> {
+    // This also covers the longest header of a zstd frame.
+    let mut beginning = [0; SparseHeader::BYTES];
+    input.read_exact(&mut beginning)?;
+    let is_move = format == StreamFormat::Move;
+    Ok(match SparseHeader::parse(&beginning).filter(|_| !is_move) {
+        Some(header) => Box::new(SparseReader::new(header, input)?),
+        None => Box::new(FrameReader::new(is_move, beginning, input)?),
+    })
 }
 
 /// The used parts of a file that does not change.
@@ -39,6 +82,10 @@ pub(super) struct UsedData<'a> {
 }
 
 impl UsedData<'_> {
+    pub(super) fn bytes(&self) -> u64 {
+        self.ranges.iter().map(|range| range.end - range.start).sum()
+    }
+
     /// Passes on each piece that is not all zeros, with its offset.
     pub(super) fn for_each(
         &self,
@@ -63,51 +110,48 @@ fn is_zero(piece: &[u8]) -> bool {
     *piece == ZEROS[..piece.len()]
 }
 
-pub(super) struct StreamWriter<'a, W: Write> {
+struct FrameWriter<'a, W: Write> {
     encoder: zstd::Encoder<'static, W>,
-    format: StreamFormat,
+    is_move: bool,
     size: u64,
     position: u64,
     cancellation: &'a CallCancellation,
 }
 
-impl<'a, W: Write> StreamWriter<'a, W> {
-    pub(super) fn new(
-        format: StreamFormat,
-        size: u64,
-        output: W,
-        cancellation: &'a CallCancellation,
-    ) -> Result<Self, VolumeError> {
-        let start = || {
-            let mut encoder = zstd::Encoder::new(output, COMPRESSION_LEVEL)?;
-            encoder.include_checksum(true)?;
-            match format {
-                StreamFormat::Backup => encoder.set_pledged_src_size(Some(size))?,
-                StreamFormat::Move => write_pair(&mut encoder, MAGIC, size)?,
-            }
-            Ok(encoder)
-        };
-        Ok(Self { encoder: start().map_err(VolumeError::Send)?, format, size, position: 0, cancellation })
-    }
-
-    /// Offsets must ascend.
-    pub(super) fn write(&mut self, offset: u64, piece: &[u8]) -> Result<(), VolumeError> {
-        match self.format {
-            StreamFormat::Backup => self.write_zeros_until(offset)?,
-            StreamFormat::Move => {
-                write_pair(&mut self.encoder, offset, piece.len() as u64).map_err(VolumeError::Send)?
-            }
+impl<W: Write> PieceWriter for FrameWriter<'_, W> {
+    fn write(&mut self, offset: u64, piece: &[u8]) -> Result<(), VolumeError> {
+        if self.is_move {
+            write_pair(&mut self.encoder, offset, piece.len() as u64).map_err(VolumeError::Send)?;
+        } else {
+            self.write_zeros_until(offset)?;
         }
         self.position = offset + piece.len() as u64;
         self.encoder.write_all(piece).map_err(VolumeError::Send)
     }
 
-    pub(super) fn finish(mut self) -> Result<(), VolumeError> {
-        match self.format {
-            StreamFormat::Backup => self.write_zeros_until(self.size)?,
-            StreamFormat::Move => write_pair(&mut self.encoder, 0, 0).map_err(VolumeError::Send)?,
+    fn finish(&mut self) -> Result<(), VolumeError> {
+        if self.is_move {
+            write_pair(&mut self.encoder, 0, 0).map_err(VolumeError::Send)?;
+        } else {
+            self.write_zeros_until(self.size)?;
         }
-        self.encoder.finish().and_then(|mut output| output.flush()).map_err(VolumeError::Send)
+        self.encoder.do_finish().and_then(|()| self.encoder.get_mut().flush()).map_err(VolumeError::Send)
+    }
+}
+
+impl<'a, W: Write> FrameWriter<'a, W> {
+    fn new(is_move: bool, size: u64, output: W, cancellation: &'a CallCancellation) -> Result<Self, VolumeError> {
+        let start = || {
+            let mut encoder = zstd::Encoder::new(output, COMPRESSION_LEVEL)?;
+            encoder.include_checksum(true)?;
+            if is_move {
+                write_pair(&mut encoder, MAGIC, size)?;
+            } else {
+                encoder.set_pledged_src_size(Some(size))?;
+            }
+            Ok(encoder)
+        };
+        Ok(Self { encoder: start().map_err(VolumeError::Send)?, is_move, size, position: 0, cancellation })
     }
 
     fn write_zeros_until(&mut self, end: u64) -> Result<(), VolumeError> {
@@ -130,35 +174,38 @@ fn read_pair(input: &mut impl Read) -> io::Result<(u64, u64)> {
     Ok((u64::from_be_bytes(numbers[0]), u64::from_be_bytes(numbers[1])))
 }
 
-pub(super) struct StreamReader<'a> {
+struct FrameReader<'a> {
     content: Box<dyn Read + 'a>,
-    format: StreamFormat,
-    /// Length of the volume's file.
-    pub(super) size: u64,
+    is_move: bool,
+    size: u64,
     position: u64,
     buffer: Vec<u8>,
 }
 
-impl<'a> StreamReader<'a> {
-    pub(super) fn new(format: StreamFormat, mut input: impl Read + 'a) -> io::Result<Self> {
-        let mut header = [0; MAX_FRAME_HEADER_BYTES];
-        input.read_exact(&mut header)?;
-        let mut content = Box::new(zstd::Decoder::new(Cursor::new(header).chain(input))?.single_frame());
-        let size = match format {
-            StreamFormat::Backup => zstd::zstd_safe::get_frame_content_size(&header).ok().flatten(),
-            StreamFormat::Move => {
-                Some(read_pair(&mut content)?).filter(|(magic, _)| *magic == MAGIC).map(|(_, size)| size)
-            }
+impl<'a> FrameReader<'a> {
+    fn new(is_move: bool, beginning: [u8; SparseHeader::BYTES], rest: impl Read + 'a) -> io::Result<Self> {
+        let mut content = Box::new(zstd::Decoder::new(Cursor::new(beginning).chain(rest))?.single_frame());
+        let size = if is_move {
+            Some(read_pair(&mut content)?).filter(|(magic, _)| *magic == MAGIC).map(|(_, size)| size)
+        } else {
+            // A skippable frame has the size 0.
+            zstd::zstd_safe::get_frame_content_size(&beginning).ok().flatten().filter(|size| *size > 0)
         };
         let size = size.ok_or_else(|| io::Error::other("it has no size"))?;
-        Ok(Self { content, format, size, position: 0, buffer: vec![0; PIECE_BYTES] })
+        Ok(Self { content, is_move, size, position: 0, buffer: vec![0; PIECE_BYTES] })
+    }
+}
+
+impl PieceReader for FrameReader<'_> {
+    fn size(&self) -> u64 {
+        self.size
     }
 
-    /// Returns the next piece and its offset; it is empty in place of zeros. Returns `None` only after the checksum has matched.
-    pub(super) fn next_piece(&mut self) -> io::Result<Option<(u64, &[u8])>> {
-        let (offset, length) = match self.format {
-            StreamFormat::Backup => (self.position, (self.size - self.position).min(PIECE_BYTES as u64)),
-            StreamFormat::Move => read_pair(&mut self.content)?,
+    fn next_piece(&mut self) -> io::Result<Option<(u64, &[u8])>> {
+        let (offset, length) = if self.is_move {
+            read_pair(&mut self.content)?
+        } else {
+            (self.position, (self.size - self.position).min(PIECE_BYTES as u64))
         };
         if length == 0 {
             // The decoder compares the checksum when it reaches the end of the frame.
@@ -181,8 +228,21 @@ mod tests {
 
     const SIZE: usize = 300_000;
 
-    fn read(format: StreamFormat, stream: &[u8]) -> io::Result<Vec<u8>> {
-        let (mut reader, mut image) = (StreamReader::new(format, stream)?, vec![0; SIZE]);
+    /// Returns the stream, and the file that it stands for.
+    fn written(format: StreamFormat, size: usize, pieces: &[(usize, &[u8])]) -> (Vec<u8>, Vec<u8>) {
+        let (mut stream, mut image, cancellation) = (Vec::new(), vec![0; size], CallCancellation::default());
+        let mut writer = writer(format, size as u64, &mut stream, &cancellation).expect("a writer");
+        for (offset, piece) in pieces {
+            writer.write(*offset as u64, piece).expect("it is written");
+            image[*offset..][..piece.len()].copy_from_slice(piece);
+        }
+        writer.finish().expect("it is written");
+        drop(writer);
+        (stream, image)
+    }
+
+    fn read(format: StreamFormat, stream: &[u8], size: usize) -> io::Result<Vec<u8>> {
+        let (mut reader, mut image) = (reader(format, stream)?, vec![0; size]);
         while let Some((offset, piece)) = reader.next_piece()? {
             image[offset as usize..][..piece.len()].copy_from_slice(piece);
         }
@@ -191,20 +251,50 @@ mod tests {
 
     #[test]
     fn only_a_complete_stream_with_its_checksum_is_read() {
-        for (format, other) in [(StreamFormat::Backup, StreamFormat::Move), (StreamFormat::Move, StreamFormat::Backup)]
-        {
-            let (mut stream, cancellation) = (Vec::new(), CallCancellation::default());
-            let mut writer = StreamWriter::new(format, SIZE as u64, &mut stream, &cancellation).expect("a writer");
-            writer.write(200_000, b"data").and_then(|()| writer.finish()).expect("it is written");
-            let mut image = vec![0; SIZE];
-            image[200_000..200_004].copy_from_slice(b"data");
-            assert!(read(format, &stream).expect("it is complete") == image);
-            assert!(read(other, &stream).is_err());
+        use StreamFormat::{Backup, Move, SparseBackup};
+        for (format, other) in [(Backup, Move), (SparseBackup, Move), (Move, Backup)] {
+            let (mut stream, image) = written(format, SIZE, &[(200_000, b"data")]);
+            assert!(read(format, &stream, SIZE).expect("it is complete") == image);
+            assert!(read(other, &stream, SIZE).is_err());
             for length in 0..stream.len() {
-                assert!(read(format, &stream[..length]).is_err(), "{format:?} cut at {length}");
+                assert!(read(format, &stream[..length], SIZE).is_err(), "{format:?} cut at {length}");
             }
             *stream.last_mut().expect("a checksum") ^= 1;
-            assert!(read(format, &stream).is_err());
+            assert!(read(format, &stream, SIZE).is_err());
         }
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_the_data_of_a_sparse_backup() {
+        let (stream, image) = written(StreamFormat::SparseBackup, SIZE, &[(200_000, b"data")]);
+        for bit in 0..stream.len() * 8 {
+            let mut damaged = stream.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(read(StreamFormat::Backup, &damaged, SIZE).ok().is_none_or(|read| read == image), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn zstd_reads_a_sparse_backup_as_the_whole_file() {
+        const LARGE: usize = 5 << 20;
+        let long = vec![7; 3 << 19];
+        let layouts: [&[(usize, &[u8])]; 3] =
+            [&[], &[(0, b"first"), (4_096, b"near"), (1_000_000, &long)], &[(LARGE - 4, b"last")]];
+        for pieces in layouts {
+            let (stream, image) = written(StreamFormat::SparseBackup, LARGE, pieces);
+            assert!(zstd::decode_all(&stream[..]).expect("it is zstd") == image);
+            assert!(read(StreamFormat::Backup, &stream, LARGE).expect("it is complete") == image);
+        }
+    }
+
+    /// A reader that decompressed these zeros would return half a million pieces.
+    #[test]
+    fn unused_space_of_a_sparse_backup_is_skipped() {
+        let (mut stream, cancellation) = (Vec::new(), CallCancellation::default());
+        let written = writer(StreamFormat::SparseBackup, 64 << 30, &mut stream, &cancellation);
+        written.and_then(|mut writer| writer.finish()).expect("it is written");
+        let mut reader = reader(StreamFormat::Backup, &stream[..]).expect("it has a header");
+        let lengths = std::iter::from_fn(|| reader.next_piece().expect("it is intact").map(|(_, piece)| piece.len()));
+        assert_eq!(lengths.collect::<Vec<_>>(), [0; 64]);
     }
 }

@@ -3,10 +3,12 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use bellows_core::Core;
 use bellows_core::input::Input as CoreInput;
 use bellows_core::task::{StagedData, TaskId, TaskResult};
 use bellows_proto::node::{VolumeCall, VolumeOperation, VolumeSize};
 use bellows_proto::types::{End, Input, input::Part};
+use bellows_types::backup::SparseHeader;
 use bellows_types::volume::{StoppedFolder, StoredLayer, VolumeAction, VolumeLabel};
 use bellows_types::{Bytes, NodeId};
 use tokio::time::timeout;
@@ -60,10 +62,25 @@ impl TaskRunner {
                     .uploads
                     .take(number)
                     .ok_or_else(|| broke_off("the leader changed during the upload; run the command again"))?;
+                let data = self.readable_on(node, data).await?;
                 let sent = self.transfer(id, data, (node, label), label.call(VolumeOperation::Stage, size)).await;
                 sent.map_err(|status| Status::aborted(status.message()))
             }
         }
+    }
+
+    /// Refuses a sparse backup for an agent of version 0.4, which would call it damaged.
+    async fn readable_on(&self, node: NodeId, mut upload: DataStream) -> Result<DataStream, Status> {
+        // The API has read the beginning already, and offers it as one chunk.
+        let beginning = upload.try_next().await?.unwrap_or_default();
+        let is_previous = move |core: &Core| core.view().cluster().is_some_and(|view| view.has_previous_agent(node));
+        if SparseHeader::parse(&beginning).is_some() && self.driver.read(is_previous).await? {
+            let name = self.node_name(node).await?;
+            return Err(Status::aborted(format!(
+                "{name} runs version 0.4, which cannot read this backup; upgrade its agent. Nothing was changed"
+            )));
+        }
+        Ok(Box::pin(tokio_stream::once(Ok(beginning)).chain(upload)))
     }
 
     async fn transfer(

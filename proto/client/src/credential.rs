@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Credential {
@@ -45,6 +46,11 @@ pub enum CredentialError {
         #[source]
         source: serde_json::Error,
     },
+}
+
+/// Identifies a cluster, also after a restore. Its name would not, because clusters can have the same one.
+pub fn cluster_id(authority_pem: &str) -> String {
+    hex::encode(Sha256::digest(authority_pem.split_whitespace().collect::<String>()))
 }
 
 impl Credential {

@@ -9,7 +9,7 @@ mod renamed;
 mod token;
 mod trust;
 
-pub use credential::{Credential, CredentialError};
+pub use credential::{Credential, CredentialError, cluster_id};
 pub use dial::{
     DialError, RAFT_SERVER_NAME, SERVER_NAME, anonymous_tls, connect, connect_any, connect_within, endpoint,
     join_endpoint, mutual_tls, raft_endpoint, with_scheme,

@@ -9,6 +9,7 @@ mod address_range;
 pub mod allowance;
 pub mod app;
 pub mod architecture;
+pub mod backup;
 pub mod capacity;
 mod error_chain;
 pub mod feature_level;

@@ -223,7 +223,7 @@ fn transfer_time(size: Bytes) -> Millis {
     OPERATION_TIME + Millis(size.0 / BYTES_PER_MILLISECOND)
 }
 
-pub(super) fn with_others_of_app(view: &ClusterView<'_>, key: &str) -> BTreeMap<String, VolumeRecord> {
+pub(crate) fn with_others_of_app(view: &ClusterView<'_>, key: &str) -> BTreeMap<String, VolumeRecord> {
     let keys: BTreeSet<String> =
         apps_around(view, key).into_iter().flat_map(|app| app.volume_keys()).chain([key.to_owned()]).collect();
     keys.into_iter().filter_map(|key| view.model.volumes.get(&key).map(|record| (key, *record))).collect()

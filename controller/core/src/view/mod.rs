@@ -1,6 +1,7 @@
 //! What people and programs see. Read only; every row is a value of its own with stable field names.
 
 mod access;
+pub mod backups;
 pub mod certificates;
 pub mod demand;
 mod errors;

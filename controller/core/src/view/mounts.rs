@@ -24,6 +24,8 @@ pub struct VolumeRow {
     pub usage: Option<VolumeUsage>,
     /// Names of the apps that use it.
     pub apps: Vec<String>,
+    /// The same for all volumes that a backup takes at one moment.
+    pub backup_group: Option<String>,
     pub problem: Option<String>,
 }
 
@@ -45,6 +47,7 @@ impl View<'_> {
                 .filter(|app| app.run.is_none())
                 .map(|app| app.current.spec.name.clone())
                 .collect(),
+            backup_group: cluster.backup_group(key),
             problem: cluster.volume_problem(key),
         };
         self.model().volumes.iter().map(row).collect()

@@ -115,7 +115,7 @@ fn operator_rule(method: &str) -> Option<MethodRule> {
         "PutBlob" => needs(&[Images]).stream().costing(2),
         "PullImage" => audited(&[Images]).stream().costing(5),
         "RegisterImage" | "RemoveImage" | "UpdateRegistry" => audited(&[Images]).costing(5),
-        "BackupVolume" | "RestoreVolume" => audited(&[Volumes]).stream(),
+        "BackupVolume" | "BackupVolumes" | "RestoreVolume" => audited(&[Volumes]).stream(),
         "MoveVolume" | "RemoveVolume" | "CancelOperation" => audited(&[Volumes]),
         "ListOrphans" => needs(&[Read, Volumes, Cluster]),
         // For other orphans than replaced volumes, admission checks the action `cluster`.

@@ -401,8 +401,18 @@ impl Operator for OperatorService {
 
     async fn backup_volume(&self, request: Request<proto::ObjectRequest>) -> GrpcAnswer<Self::BackupVolumeStream> {
         let (by, proto::ObjectRequest { tenant, name }) = ApiCall::split(request)?;
-        let backup = self.0.export_volume(&by, by.key("volume", tenant, &name)?).await?;
-        Ok(Response::new(Box::pin(backup.map(|data| Ok(BlobChunk { data: data? })))))
+        let backup = self.0.export_volumes(&by, &tenant, &[name]).await?;
+        Ok(Response::new(Box::pin(backup.map(|chunk| Ok(BlobChunk { data: chunk?.data })))))
+    }
+
+    type BackupVolumesStream = ResponseStream<proto::VolumeChunk>;
+
+    async fn backup_volumes(
+        &self,
+        request: Request<proto::BackupVolumesRequest>,
+    ) -> GrpcAnswer<Self::BackupVolumesStream> {
+        let (by, proto::BackupVolumesRequest { tenant, names }) = ApiCall::split(request)?;
+        self.0.export_volumes(&by, &tenant, &names).await.map(Response::new)
     }
 
     async fn restore_volume(

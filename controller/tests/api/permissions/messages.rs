@@ -45,7 +45,7 @@ impl Definitions {
                 (Type::String, "tenant") => target.spec.tenant.as_str().into(),
                 (Type::String, "name") if name == "PullImageRequest" => "127.0.0.1:1/web".into(),
                 (Type::String, "host") => "127.0.0.1:1".into(),
-                (Type::String, "app" | "name" | "subject" | "id") => "web".into(),
+                (Type::String, "app" | "name" | "names" | "subject" | "id") => "web".into(),
                 (Type::String, "role") => "viewer".into(),
                 (Type::String, "path" | "command") => "/bin/true".into(),
                 (Type::String, "digest") => crate::support::digest_of(b"unknown").into(),

@@ -402,6 +402,8 @@ impl Operator for MockService {
 
     type BackupVolumeStream = tonic::codegen::BoxStream<bellows_proto::types::BlobChunk>;
 
+    type BackupVolumesStream = tonic::codegen::BoxStream<bellows_proto::operator::VolumeChunk>;
+
     async fn apply_apps(&self, request: Request<ApplyAppsRequest>) -> RpcResult<ApplyAppsResponse> {
         self.record("ApplyApps", request.get_ref())?;
         let apps = request.get_ref().apps.iter().map(|app| changed(app.expected_generation.unwrap_or(6) + 1));
@@ -434,6 +436,7 @@ impl Operator for MockService {
         list_volumes(TenantRequest) -> VolumeList;
         remove_volume(ObjectRequest) -> Removed;
         backup_volume(ObjectRequest) -> Self::BackupVolumeStream;
+        backup_volumes(bellows_proto::operator::BackupVolumesRequest) -> Self::BackupVolumesStream;
         restore_volume(tonic::Streaming<RestoreVolumeRequest>) -> VolumeList;
         move_volume(VolumeTarget) -> VolumeList;
         create_login(CreateLoginRequest) -> CreateLoginResponse;

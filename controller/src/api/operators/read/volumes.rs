@@ -60,6 +60,7 @@ impl Services {
             problem: row.problem.unwrap_or_default(),
             uncreated: !row.is_created,
             stranded: row.is_stranded,
+            backup_group: row.backup_group.unwrap_or_default(),
         }
     }
 

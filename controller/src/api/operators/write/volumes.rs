@@ -1,25 +1,28 @@
 //! Converts requests about volumes. The core decides, and `tasks` moves the data.
 
+use std::collections::VecDeque;
+
+use bellows_client::cluster_id;
 use bellows_core::Core;
 use bellows_core::input::Request;
 use bellows_core::model::command::{Outcome, Refusal};
 use bellows_core::model::operations::OperationPhase;
-use bellows_proto::node::VolumeOperation;
-use bellows_proto::operator::{VolumeList, VolumeTarget};
-use bellows_types::volume::{ArchiveHeader, VolumeLabel};
+use bellows_core::model::split_key;
+use bellows_core::view::backups::VolumeExport;
+use bellows_proto::node::{VolumeCall, VolumeOperation};
+use bellows_proto::operator::{VolumeChunk, VolumeList, VolumeTarget};
+use bellows_types::Bytes;
+use bellows_types::backup::{BackupLabel, BackupSubject, SparseHeader};
+use bellows_types::volume::ArchiveHeader;
 use bellows_types::wire::InvalidField;
-use bellows_types::{Bytes, NodeId};
 use futures_util::{StreamExt, TryStreamExt};
 use tonic::Status;
 
 use crate::auth::ApiCall;
-use crate::calls::CallBody;
+use crate::calls::{CallBody, ReplyBody};
 use crate::services::Services;
-use crate::status::status_of_refusal;
-use crate::tasks::{DataStream, data_of};
-
-/// The longest header of a zstd frame.
-const BACKUP_HEADER_BYTES: usize = 18;
+use crate::status::{ResponseStream, status_of_refusal};
+use crate::tasks::DataStream;
 
 impl Services {
     pub(crate) async fn remove_volume(&self, by: &ApiCall, key: String) -> Result<(), Status> {
@@ -36,16 +39,33 @@ impl Services {
         self.await_deletion(file).await
     }
 
-    pub(crate) async fn export_volume(&self, by: &ApiCall, key: String) -> Result<DataStream, Status> {
-        let (node, label) = self
-            .driver
-            .read(move |core| file_to_export(core, &key))
-            .await?
-            .map_err(|refusal| status_of_refusal(&refusal))?;
-        let call = self.call_agent(by, node, CallBody::Volume(label.call(VolumeOperation::Export, Bytes(0)))).await;
+    pub(crate) async fn export_volumes(
+        &self,
+        by: &ApiCall,
+        tenant: &str,
+        names: &[String],
+    ) -> Result<ResponseStream<VolumeChunk>, Status> {
+        let keys = names.iter().map(|name| by.key("volume", tenant.to_owned(), name)).collect::<Result<_, _>>()?;
+        let export = self.driver.read(move |core| core.view().plan_export(&keys)).await?;
+        let VolumeExport { node, labels, is_sparse } = export.map_err(|refusal| status_of_refusal(&refusal))?;
+
+        let mut calls = labels.iter().map(|label| label.call(VolumeOperation::Export, Bytes(0)));
+        let first = calls.next().unwrap_or_default();
+        let call = VolumeCall { together_with: calls.collect(), sparse: is_sparse, ..first };
         // Another controller would not reach the node either.
         let failed = |status: Status| Status::failed_precondition(status.message());
-        Ok(Box::pin(data_of(call.map_err(failed)?).map_err(failed)))
+        let replies = self.call_agent(by, node, CallBody::Volume(call)).await.map_err(failed)?;
+
+        let mut names: VecDeque<String> = labels.iter().map(|label| split_key(&label.key).1.to_owned()).collect();
+        let chunks = replies.map_err(failed).try_filter_map(move |reply| {
+            let chunk = match reply.body {
+                Some(ReplyBody::Data(data)) if data.is_empty() => names.pop_front().and(None),
+                Some(ReplyBody::Data(data)) => names.front().map(|name| VolumeChunk { name: name.clone(), data }),
+                _ => None,
+            };
+            std::future::ready(Ok(chunk))
+        });
+        Ok(Box::pin(chunks))
     }
 
     pub(crate) async fn move_volume(&self, by: &ApiCall, target: VolumeTarget) -> Result<VolumeList, Status> {
@@ -61,14 +81,12 @@ impl Services {
         mut backup: DataStream,
     ) -> Result<VolumeList, Status> {
         let (key, node) = key_and_node(by, &target)?;
-        let mut beginning = Vec::new();
-        while beginning.len() < BACKUP_HEADER_BYTES
-            && let Some(data) = backup.try_next().await?
-        {
-            beginning.extend(data);
-        }
-        let of_backup = || zstd::zstd_safe::get_frame_content_size(&beginning).ok().flatten().map(Bytes);
-        let size = ArchiveHeader::parse(&beginning).map(|header| header.size).or_else(of_backup).ok_or_else(|| {
+        let beginning = self.beginning_for(&key, &mut backup).await?;
+        let of_archive = ArchiveHeader::parse(&beginning).map(|header| header.size);
+        let of_sparse_backup = SparseHeader::parse(&beginning).map(|header| header.size);
+        // A skippable frame has the size 0.
+        let of_frame = zstd::zstd_safe::get_frame_content_size(&beginning).ok().flatten().filter(|size| *size > 0);
+        let size = of_archive.or(of_sparse_backup).or(of_frame.map(Bytes)).ok_or_else(|| {
             Status::failed_precondition(
                 "the backup is damaged, or not from `bellows volume backup`; nothing was changed",
             )
@@ -82,6 +100,26 @@ impl Services {
         };
         let outcome = self.request(by, "", request).await?;
         self.transferred(key, &outcome, target.detach).await
+    }
+
+    /// Returns the first bytes of an upload without its label, if that names the target.
+    ///
+    /// Today's command checks and removes the label itself. Other clients send a file as it is.
+    async fn beginning_for(&self, key: &str, upload: &mut DataStream) -> Result<Vec<u8>, Status> {
+        let mut beginning = Vec::new();
+        read_at_least(upload, &mut beginning, SparseHeader::BYTES).await?;
+        let length = BackupLabel::bytes_to_read(&beginning);
+        read_at_least(upload, &mut beginning, length).await?;
+        let Some((label, length)) = BackupLabel::parse(&beginning) else { return Ok(beginning) };
+
+        let target = BackupSubject {
+            cluster: self.driver.read(|core| core.model().cluster.clone()).await?,
+            cluster_id: cluster_id(self.identity.authority.certificate_pem()),
+            volume: Some(key.to_owned()),
+        };
+        label.check_restore(&target, None).map_err(|error| Status::failed_precondition(error.to_string()))?;
+        beginning.drain(..length);
+        read_at_least(upload, &mut beginning, SparseHeader::BYTES).await.map(|()| beginning)
     }
 
     /// The operation goes on if the client disconnects. Only an upload needs its call.
@@ -101,8 +139,12 @@ fn key_and_node(by: &ApiCall, target: &VolumeTarget) -> Result<(String, Option<S
     Ok((by.key("volume", target.tenant.clone(), &target.name)?, node))
 }
 
-fn file_to_export(core: &Core, key: &str) -> Result<(NodeId, VolumeLabel), Refusal> {
-    let record = core.model().volumes.get(key).ok_or_else(|| Refusal::unknown_volume(key))?;
-    let problem = core.view().cluster().and_then(|cluster| cluster.lost_data(key, record));
-    problem.map_or(Ok((record.node, record.label(key))), |problem| Err(Refusal::Conflict(problem)))
+/// Returns with fewer bytes only at the end of the upload.
+async fn read_at_least(upload: &mut DataStream, bytes: &mut Vec<u8>, length: usize) -> Result<(), Status> {
+    while bytes.len() < length
+        && let Some(data) = upload.try_next().await?
+    {
+        bytes.extend(data);
+    }
+    Ok(())
 }
