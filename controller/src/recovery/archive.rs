@@ -1,19 +1,20 @@
 //! The backup file: a tar archive of `backup.json`, the encrypted `state`, and `blobs/DIGEST` for the images.
+//!
+//! The command seals the whole archive, and reads the names in `backup.json`.
 
-use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
-use std::path::Path;
+use std::io::{self, Read, Write};
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use bellows_core::model::SealedSecret;
 use bellows_image::Store;
 use bellows_proto::log::BackupState;
 use bellows_types::Timestamp;
+use bellows_types::backup::BackupSubject;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::RecoveryError;
+use super::{BackupSource, RecoveryError};
 use crate::cluster_key::{KeyBytes, seal, unseal};
 
 const FORMAT: u64 = 1;
@@ -26,6 +27,11 @@ struct BackupHeader {
     format: u64,
     #[serde(rename = "created_unix_ms")]
     created_unix_ms: u64,
+    /// With the next field it names the cluster. Both are missing before version 0.5.
+    #[serde(rename = "cluster")]
+    cluster: Option<String>,
+    #[serde(rename = "cluster_id")]
+    cluster_id: Option<String>,
     #[serde(rename = "salt")]
     salt: [u8; 16],
     /// Tells damage from a wrong passphrase.
@@ -38,6 +44,7 @@ pub(crate) fn write_archive(
     state: &BackupState,
     store: &Store,
     passphrase: &str,
+    subject: BackupSubject,
     now: Timestamp,
 ) -> io::Result<()> {
     let salt = rand::random();
@@ -45,6 +52,8 @@ pub(crate) fn write_archive(
     let header = BackupHeader {
         format: FORMAT,
         created_unix_ms: now.0,
+        cluster: Some(subject.cluster),
+        cluster_id: Some(subject.cluster_id),
         salt,
         state_sha256: hex::encode(Sha256::digest(&sealed)),
     };
@@ -63,9 +72,10 @@ pub(crate) fn write_archive(
 }
 
 /// Checks the whole file, and returns its state and its time.
-pub(super) fn verify(path: &Path, passphrase: &str) -> Result<(BackupState, Timestamp), RecoveryError> {
+pub(super) fn verify(source: &BackupSource<'_>, passphrase: &str) -> Result<(BackupState, Timestamp), RecoveryError> {
+    let path = source.path;
     let damaged = |source| RecoveryError::Damaged { path: path.to_owned(), source };
-    let mut archive = open(path)?;
+    let mut archive = tar::Archive::new((source.open)()?);
     let mut entries = archive.entries().map_err(damaged)?;
     let mut next = || entries.next().unwrap_or_else(|| Err(io::Error::other("it ends too early")));
     let header = next().and_then(|entry| Ok(serde_json::from_reader(entry.take(MAX_HEADER_BYTES))?));
@@ -84,21 +94,19 @@ pub(super) fn verify(path: &Path, passphrase: &str) -> Result<(BackupState, Time
     for digest in &state.blobs {
         next().and_then(|blob| check_digest(blob, digest.trim_start_matches("sha256:"), digest)).map_err(damaged)?;
     }
+    // The reader of a sealed file notices only at the end that it was cut off.
+    io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(damaged)?;
     Ok((state, Timestamp(header.created_unix_ms)))
 }
 
 /// Copies the blobs of a verified file into the store.
-pub(super) fn unpack_blobs(path: &Path, state: &BackupState, store: &Store) -> Result<(), RecoveryError> {
+pub(super) fn unpack_blobs(source: &BackupSource<'_>, state: &BackupState, store: &Store) -> Result<(), RecoveryError> {
+    let (path, mut archive) = (source.path, tar::Archive::new((source.open)()?));
     let damaged = |source| RecoveryError::Damaged { path: path.to_owned(), source };
-    for (digest, entry) in state.blobs.iter().zip(open(path)?.entries().map_err(damaged)?.skip(2)) {
+    for (digest, entry) in state.blobs.iter().zip(archive.entries().map_err(damaged)?.skip(2)) {
         store.put_blob(&digest.parse().map_err(bellows_image::Error::from)?, &mut entry.map_err(damaged)?)?;
     }
     Ok(())
-}
-
-fn open(path: &Path) -> Result<tar::Archive<BufReader<File>>, RecoveryError> {
-    let file = File::open(path).map_err(|source| RecoveryError::Open { path: path.to_owned(), source })?;
-    Ok(tar::Archive::new(BufReader::new(file)))
 }
 
 fn check_digest(mut data: impl Read, expected: &str, what: &str) -> io::Result<()> {

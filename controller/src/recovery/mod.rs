@@ -64,6 +64,14 @@ pub enum RecoveryError {
     Store(#[from] bellows_image::Error),
 }
 
+/// A backup of the cluster, which a restore reads twice.
+pub struct BackupSource<'a> {
+    /// For messages.
+    pub path: &'a Path,
+    /// Returns the archive from its beginning, without a seal.
+    pub open: &'a dyn Fn() -> Result<Box<dyn io::Read>, RecoveryError>,
+}
+
 /// What a backup or a survivor has.
 #[derive(Debug, serde::Serialize)]
 pub struct RecoveredData {
@@ -94,12 +102,13 @@ impl RecoveredData {
 ///
 /// For `new_servers` it removes all nodes, so that their names are free and no volume waits for them.
 pub fn restore(
-    file: &Path,
+    source: &BackupSource<'_>,
     passphrase: &str,
     target: Option<(&Path, &Path)>,
     new_servers: bool,
 ) -> Result<RecoveredData, RecoveryError> {
-    let (mut backup, created) = archive::verify(file, passphrase)?;
+    let file = source.path;
+    let (mut backup, created) = archive::verify(source, passphrase)?;
     let model = model_from_log(backup.snapshot.take().unwrap_or_default())
         .ok()
         .filter(|model| model.group.feature_level <= feature_level::LATEST);
@@ -111,7 +120,7 @@ pub fn restore(
         return Err(RecoveryError::NotEmpty { path: state.to_owned() });
     }
     begin(state, "restore")?;
-    archive::unpack_blobs(file, &backup, &Store::open(store)?)?;
+    archive::unpack_blobs(source, &backup, &Store::open(store)?)?;
     restore_audit_log(file, backup.audit_records, &state.join(HISTORY))?;
     let key = ClusterKey::create(&state.join(CLUSTER_KEY), &backup.cluster_keys)?;
     let authority = key.seal(AUTHORITY_PURPOSE, backup.authority_pem.as_bytes());

@@ -12,6 +12,7 @@
 #![cfg_attr(not(feature = "server"), allow(dead_code))]
 
 mod appfile;
+mod backup_file;
 mod builds;
 mod cli;
 mod client_only;
@@ -20,7 +21,6 @@ mod cluster_images;
 mod demo;
 #[cfg(feature = "server")]
 mod dev;
-mod download;
 #[cfg(feature = "server")]
 mod ingress;
 mod listing;

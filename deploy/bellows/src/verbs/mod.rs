@@ -72,4 +72,5 @@ pub mod status;
 pub mod token;
 pub mod top;
 pub mod volume;
+mod volume_backup;
 mod volume_fill;

@@ -24,10 +24,11 @@ use bellows_proto::operator::BackupRequest;
 use clap::Args;
 
 use super::backup_folder;
+use crate::backup_file::{self, BackupSealing, BackupTarget};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::{download, execution, password};
+use crate::{execution, password};
 pub use controller_state::recover;
 
 /// The default state folder of a controller.
@@ -36,7 +37,7 @@ pub const DEFAULT_STATE: &str = "/var/lib/bellows/controller";
 /// Save the running cluster's apps, secrets, keys and images, and with --all its volumes
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Everything except images and volumes is encrypted with the passphrase.
+The passphrase seals the cluster's file and each volume's, in the format of age.
 
 With --all, each run adds a backup to the folder. If a volume cannot be saved, the backup gets its last saved data instead, no old \
 backup is deleted, and the exit code is 1.
@@ -45,9 +46,9 @@ Examples:
   bellows backup --all backups           the cluster and the volumes of all tenants
   bellows backup cluster.backup --passphrase-stdin < passphrase.txt
 
-JSON: {file, size_bytes}; with --all {folder, size_bytes, volumes, deleted, recorded}")]
+JSON: {file, size_bytes}, and kept for a renamed file; with --all {folder, size_bytes, volumes, deleted, recorded}")]
 pub struct BackupArgs {
-    /// The file; an existing one is replaced when the new one is complete. With --all, the folder of the backups
+    /// The file; it replaces only an empty one or an older backup of this cluster. With --all, the folder of the backups
     file: PathBuf,
 
     /// Also save the volumes of all tenants
@@ -57,6 +58,10 @@ pub struct BackupArgs {
     /// Number of complete backups that stay in the folder
     #[arg(long, value_name = "COUNT", default_value = "7", requires = "all")]
     keep: NonZeroUsize,
+
+    /// Leave images and volumes unencrypted, for a tool that deduplicates and encrypts them, such as restic
+    #[arg(long)]
+    plain: bool,
 
     /// Read the passphrase from standard input instead of asking for it
     #[arg(long)]
@@ -85,7 +90,7 @@ pub struct RestoreArgs {
     new_servers: bool,
 
     /// Restore the volumes of removed nodes into the running cluster; other volumes stay as they are
-    #[arg(long, conflicts_with_all = ["new_servers", "passphrase_stdin", "state", "store", "dry_run"])]
+    #[arg(long, conflicts_with_all = ["new_servers", "state", "store", "dry_run"])]
     volumes: bool,
 
     /// Read the passphrase from standard input instead of asking for it
@@ -134,17 +139,20 @@ pub async fn backup(arguments: BackupArgs, globals: &Globals) -> Result<(), Fail
     if !arguments.passphrase_stdin && password::read("passphrase again", false)? != passphrase {
         return Err(Failure::usage("the two passphrases differ").hint("run the command again"));
     }
-    let request = BackupRequest { passphrase };
+    let sealing = BackupSealing { passphrase, is_sealed: !arguments.plain };
     if arguments.all {
-        return backup_folder::save(connection, request, &arguments.file, arguments.keep, globals).await;
+        return backup_folder::save(connection, sealing, &arguments.file, arguments.keep, globals).await;
     }
+    let label = backup_file::new_label(backup_file::subject(&connection, None), 0);
+    let target = BackupTarget::open(&arguments.file, label, Some(&sealing.passphrase)).await?;
+    let request = BackupRequest { passphrase: sealing.passphrase.clone() };
     let chunks = connection.call(async |client| client.backup(request.clone()).await).await?;
-    download::save(chunks, &arguments.file, globals).await
+    target.save(chunks, sealing.seal(), globals).await
 }
 
 pub fn restore(arguments: RestoreArgs, globals: &Globals) -> Result<(), Failure> {
     if arguments.volumes {
-        return execution::client(backup_folder::restore_volumes(&arguments.file, globals));
+        return execution::client(backup_folder::restore_volumes(&arguments.file, arguments.passphrase_stdin, globals));
     }
     controller_state::restore(arguments, globals)
 }

@@ -1,6 +1,6 @@
 //! `bellows volume`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bellows_proto::operator::{
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::volume_backup::{self, VolumeSource};
 use super::volume_fill::VolumeContents;
 use super::{operation, orphan};
 use crate::connection::{Connection, idempotency_key};
@@ -21,7 +22,7 @@ use crate::globals::Globals;
 use crate::output;
 use crate::output::views::non_empty;
 use crate::tenant_scope::{TenantFlags, TenantScope};
-use crate::{download, units};
+use crate::{password, units};
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 const CHUNK_BYTES: usize = 256 << 10;
@@ -64,22 +65,40 @@ JSON: as `bellows volume ls`, with notice for a warning")]
         node: Option<String>,
     },
     /// Save a volume as it is at one moment; its app's writes wait while the node copies it
-    #[command(after_help = "Example:\n  bellows volume backup data data.ext4.zst\n\nJSON: {file, size_bytes}")]
+    #[command(after_help = "\
+The file is not encrypted. `zstd -d` turns it into an ext4 image.
+
+It replaces only an empty file or an older backup of this volume. A backup of version 0.4, or of a removed volume with this name, is \
+renamed and kept.
+
+Examples:
+  bellows volume backup data data.ext4.zst
+  bellows volume backup data /dev/stdout | ssh vault 'cat > data.ext4.zst'
+
+JSON: {file, size_bytes}, and kept for a renamed file")]
     Backup {
         /// The volume
         name: String,
-        /// File to write
+        /// File or pipe to write
         file: PathBuf,
     },
     /// Replace a volume's data by a backup, or create a volume from it; its app is stopped once the backup is checked
-    #[command(
-        after_help = "Example:\n  bellows volume restore data data.ext4.zst\n\nJSON: as `bellows volume ls`, with notice for a warning"
-    )]
+    #[command(after_help = "Examples:
+  bellows volume restore data data.ext4.zst
+  bellows volume restore data data.ext4.zst --tenant staging --from shop/data
+
+JSON: as `bellows volume ls`, with notice for a warning")]
     Restore {
         /// The volume
         name: String,
-        /// File from `bellows volume backup`
+        /// File from `bellows volume backup`, or of one volume from `bellows backup --all`
         file: PathBuf,
+        /// The volume that the backup is of, if it is another one: NAME, TENANT/NAME, or CLUSTER/TENANT/NAME
+        #[arg(long, value_name = "VOLUME")]
+        from: Option<String>,
+        /// Read the passphrase of a sealed file from standard input instead of asking for it
+        #[arg(long)]
+        passphrase_stdin: bool,
         /// Node for a new volume, or one whose node is lost [default: the least loaded]
         #[arg(long)]
         node: Option<String>,
@@ -136,7 +155,11 @@ pub async fn run(command: VolumeCommand, globals: &Globals) -> Result<(), Failur
                 started => started,
             }
         }
-        VolumeCommand::Restore { name, file, node } => restore(connection, target(name, node), &file).await?,
+        VolumeCommand::Restore { name, file, from, passphrase_stdin, node } => {
+            let source = VolumeSource::open(&file)?;
+            let passphrase = source.is_sealed().then(|| password::read("passphrase", passphrase_stdin)).transpose()?;
+            source.restore(connection, target(name, node), passphrase, from.as_deref()).await?
+        }
         VolumeCommand::Fill { name, source, size, replace, node } => {
             let exists = list(connection, &globals.tenant).await?.volumes.iter().any(|volume| volume.name == name);
             if exists && !replace {
@@ -146,10 +169,7 @@ pub async fn run(command: VolumeCommand, globals: &Globals) -> Result<(), Failur
             let contents = VolumeContents::open(&source, globals).await?;
             fill(connection, target(name, node), contents.size(size, exists), contents).await?
         }
-        VolumeCommand::Backup { name, file } => {
-            let data = connection.call(async |client| client.backup_volume(object(&name)).await).await?;
-            return download::save(data, &file, globals).await;
-        }
+        VolumeCommand::Backup { name, file } => return volume_backup::save(connection, &name, &file, globals).await,
         VolumeCommand::Rm { name } => {
             connection.call(async |client| client.remove_volume(object(&name)).await).await?;
             return output::result(globals, &json!({ "volume": name }), &format!("{name} removed"));
@@ -235,17 +255,8 @@ fn print(
     Ok(())
 }
 
-async fn list(connection: &mut Connection, tenant: &str) -> Result<VolumeList, Failure> {
+pub(super) async fn list(connection: &mut Connection, tenant: &str) -> Result<VolumeList, Failure> {
     connection.call(async |client| client.list_volumes(TenantRequest { tenant: tenant.to_owned() }).await).await
-}
-
-pub(super) async fn restore(
-    connection: &mut Connection,
-    target: VolumeTarget,
-    path: &Path,
-) -> Result<VolumeList, Failure> {
-    let unreadable = |error| Failure::not_found(format!("cannot read {}: {error}", path.display()));
-    upload(connection, target, tokio::fs::File::open(path).await.map_err(unreadable)?, unreadable).await
 }
 
 async fn fill(
@@ -264,7 +275,7 @@ async fn fill(
     }
 }
 
-async fn upload(
+pub(super) async fn upload(
     connection: &mut Connection,
     target: VolumeTarget,
     mut file: impl AsyncRead + Unpin,

@@ -119,7 +119,9 @@ fn images_volumes_and_backups_are_managed() {
     let mut check = project.command("restore --dry-run --passphrase-stdin backups");
     check.stdin(fs::File::open(project.path("passphrase")).expect("it was written"));
     assert!(stdout_of(&check.output().expect("the executable was built")).contains("\"apps\""));
-    assert!(laptop.succeeds("restore --volumes backups").contains("0 volumes restored"));
+    let restored =
+        laptop.succeeds_with_input("restore --volumes backups --passphrase-stdin", "a passphrase for the test");
+    assert!(restored.contains("0 volumes restored"));
 }
 
 /// On macOS, podman is always the client of such a service.

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Write};
 
+use bellows_client::cluster_id;
 use bellows_proto::log::BackupState;
 use bellows_proto::types::BlobChunk;
+use bellows_types::backup::BackupSubject;
 use bellows_types::wire::InvalidField;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -45,10 +47,13 @@ pub(crate) async fn stream(services: Services, passphrase: String) -> Result<Res
         blobs: blobs.iter().map(ToString::to_string).collect(),
         audit_records: services.history.audit_records(),
     };
+    let cluster_id = cluster_id(services.identity.authority.certificate_pem());
+    let subject = BackupSubject { cluster: model.cluster, cluster_id, volume: None };
     let (sender, receiver) = mpsc::channel(4);
     tokio::task::spawn_blocking(move || {
         let writer = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(&sender));
-        if let Err(error) = write_archive(writer, &state, &services.images.store, &passphrase, services.clock.now()) {
+        let (store, now) = (&services.images.store, services.clock.now());
+        if let Err(error) = write_archive(writer, &state, store, &passphrase, subject, now) {
             // The client may have disconnected.
             let _ = sender.blocking_send(Err(Status::aborted(format!("the backup broke off ({error}); run it again"))));
         }

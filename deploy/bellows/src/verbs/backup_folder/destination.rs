@@ -9,7 +9,7 @@ use bellows_image::files::{create_private_dir, replace_file, sync_dir};
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 
-use super::manifest::{BackupManifest, MANIFEST_FILE, NAME_FORMAT, SavedVolume, StoredBackup, backups_in, volume_file};
+use super::manifest::{BackupManifest, MANIFEST_FILE, NAME_FORMAT, StoredBackup, backups_in};
 use crate::failure::Failure;
 use crate::output;
 
@@ -23,7 +23,7 @@ pub(super) struct BackupDestination {
     /// The name of the new backup.
     name: String,
     /// The readable backups from before this run, newest first.
-    earlier: Vec<StoredBackup>,
+    pub(super) earlier: Vec<StoredBackup>,
     _lock: File,
 }
 
@@ -57,21 +57,6 @@ impl BackupDestination {
 
     pub(super) fn partial(&self) -> PathBuf {
         self.folder.join(PARTIAL_FOLDER)
-    }
-
-    /// Gives the new backup the newest undamaged data that an earlier backup has of a volume.
-    pub(super) fn carry_over(&self, key: &str, id: u64) -> Result<Option<SavedVolume>, Failure> {
-        let intact = self.earlier.iter().find_map(|backup| {
-            let saved = backup.manifest.volumes.get(key).filter(|saved| saved.is_of(id))?;
-            let warn = |failure: &Failure| output::message!("warning: {}", failure.message());
-            backup.check(key, saved).inspect_err(warn).ok().map(|()| (volume_file(&backup.path, key), saved))
-        });
-        let Some((from, saved)) = intact else { return Ok(None) };
-        let to = volume_file(&self.partial(), key);
-        // Some file systems have no hard links.
-        let copy = |_| fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all());
-        create_parent(&to).and_then(|()| fs::hard_link(&from, &to).or_else(copy)).map_err(not_writable(&to))?;
-        Ok(Some(saved.clone()))
     }
 
     /// Gives the new backup its name, and returns its path. Its files must be synced already.

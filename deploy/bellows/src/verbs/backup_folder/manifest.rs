@@ -10,9 +10,10 @@ use jiff::civil::DateTime;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::backup_file::BackupInput;
 use crate::failure::Failure;
 
-pub(super) const FORMAT: u32 = 1;
+pub(super) const FORMAT: u32 = 2;
 pub(super) const MANIFEST_FILE: &str = "manifest.json";
 pub(super) const CLUSTER_FILE: &str = "cluster.backup";
 /// In UTC. It has no colons, which some file systems and copying tools refuse.
@@ -23,6 +24,9 @@ pub(super) struct BackupManifest {
     pub(super) format: u32,
     /// Identifies the cluster.
     pub(super) authority_sha256: String,
+    /// The passphrase seals the other files. Format 1 has no such field, and plain files.
+    #[serde(default)]
+    pub(super) sealed: bool,
     /// By `TENANT/NAME`.
     pub(super) volumes: BTreeMap<String, SavedVolume>,
     /// Why each of these volumes could not be saved. If `volumes` has one of them, its data is from an earlier backup.
@@ -95,6 +99,13 @@ impl StoredBackup {
         } else {
             Err(damaged(&path, &"its checksum is wrong"))
         }
+    }
+
+    /// Checks that the passphrase opens the file of a volume.
+    pub(super) fn check_passphrase(&self, key: &str, passphrase: &str) -> Result<(), Failure> {
+        let path = volume_file(&self.path, key);
+        let input = BackupInput::open(&path).map_err(|error| damaged(&path, &error))?;
+        input.unseal(Some(passphrase)).map(drop).map_err(|error| error.about(&path))
     }
 }
 

@@ -6,6 +6,7 @@
 //!                           volumes/TENANT/NAME.ext4.zst
 //! ```
 
+mod carry_over;
 mod destination;
 mod manifest;
 mod restore;
@@ -16,7 +17,6 @@ use bellows_proto::operator::{TenantRequest, Volume};
 pub(super) use restore::checked_cluster_file;
 pub(super) use restore::restore_volumes;
 pub(super) use save::save;
-use sha2::{Digest, Sha256};
 
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -25,10 +25,4 @@ use crate::failure::Failure;
 async fn list_volumes(connection: &mut Connection) -> Result<Vec<Volume>, Failure> {
     let list = connection.call(async |client| client.list_volumes(TenantRequest::default()).await).await?;
     Ok(list.volumes.into_iter().filter(|volume| !volume.uncreated).collect())
-}
-
-/// Identifies the cluster, also after a restore. Its name would not, because clusters can have the same one.
-fn authority_sha256(connection: &Connection) -> String {
-    let encoded: String = connection.credential().authority_pem.split_whitespace().collect();
-    hex::encode(Sha256::digest(encoded))
 }

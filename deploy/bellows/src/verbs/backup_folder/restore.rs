@@ -7,23 +7,26 @@ use bellows_types::Timestamp;
 use bellows_types::reason::count;
 use serde_json::json;
 
+use super::list_volumes;
 use super::manifest::{SavedVolume, StoredBackup, volume_file};
-use super::{authority_sha256, list_volumes};
 use crate::connection::Connection;
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
-use crate::output;
+use crate::verbs::operation;
 use crate::verbs::volume::key_of;
-use crate::verbs::{operation, volume};
+use crate::verbs::volume_backup::VolumeSource;
+use crate::{backup_file, output, password};
 
 /// Checks all files of a backup, and returns the path of the cluster's file.
 #[cfg(feature = "server")]
-pub(in crate::verbs) fn checked_cluster_file(folder: &Path, passphrase: &str) -> Result<std::path::PathBuf, Failure> {
+pub(in crate::verbs) fn checked_cluster_file(
+    folder: &Path,
+    check_cluster: impl Fn(&Path) -> Result<(), Failure>,
+) -> Result<std::path::PathBuf, Failure> {
     let backup = StoredBackup::find(folder)?;
     let file = backup.path.join(super::manifest::CLUSTER_FILE);
     // The passphrase comes first, because reading the volumes can take long.
-    bellows_controller::recovery::restore(&file, passphrase, None, false)
-        .map_err(|error| Failure::from_error(&error))?;
+    check_cluster(&file)?;
     backup.manifest.volumes.iter().try_for_each(|(key, saved)| backup.check(key, saved))?;
     backup.manifest.failed.keys().for_each(|key| warn_if_not_saved(&backup, key));
     Ok(file)
@@ -39,18 +42,29 @@ fn warn_if_not_saved(backup: &StoredBackup, key: &str) {
 }
 
 /// Restores each volume whose node was removed. A restored volume has a node, so a repeated run skips it.
-pub(in crate::verbs) async fn restore_volumes(folder: &Path, globals: &Globals) -> Result<(), Failure> {
+pub(in crate::verbs) async fn restore_volumes(
+    folder: &Path,
+    passphrase_stdin: bool,
+    globals: &Globals,
+) -> Result<(), Failure> {
     let backup = StoredBackup::find(folder)?;
     let connection = &mut Connection::open(globals)?;
-    if backup.manifest.authority_sha256 != authority_sha256(connection) {
+    if backup.manifest.authority_sha256 != backup_file::subject(connection, None).cluster_id {
         return Err(Failure::failed(format!("{} is a backup of another cluster", backup.path.display()))
-            .hint("first restore the cluster with `bellows restore --new-servers FOLDER`, and use its credential"));
+            .hint("first restore the cluster with `bellows restore --new-servers FOLDER`, and use its credential")
+            .hint("or copy single volumes with `bellows volume restore` and its option --from"));
     }
+    let passphrase = backup.manifest.sealed.then(|| password::read("passphrase", passphrase_stdin)).transpose()?;
     await_earlier_restores(connection, globals).await?;
 
     // All files are checked before the first volume is changed.
+    let mut unchecked_passphrase = passphrase.as_deref();
     for volume in list_volumes(connection).await?.iter().filter(|volume| volume.stranded) {
-        saved_data(&backup, volume).map_or(Ok(()), |saved| backup.check(&key_of(volume), saved))?;
+        let Some(saved) = saved_data(&backup, volume) else { continue };
+        backup.check(&key_of(volume), saved)?;
+        if let Some(passphrase) = unchecked_passphrase.take() {
+            backup.check_passphrase(&key_of(volume), passphrase)?;
+        }
     }
 
     // The check can take so long that the connection is closed. Unlike an upload, this request connects again.
@@ -62,7 +76,7 @@ pub(in crate::verbs) async fn restore_volumes(folder: &Path, globals: &Globals) 
     let mut problems: Vec<String> = unreachable.map(describe_unreachable).collect();
     let mut restored = Vec::new();
     for volume in stranded {
-        match restore_volume(connection, &backup, volume, globals).await {
+        match restore_volume(connection, &backup, volume, passphrase.clone(), globals).await {
             Ok(()) => restored.push(key_of(volume)),
             Err(failure) if failure.kind() == FailureKind::Unreachable => return Err(failure.hint(RUN_AGAIN)),
             Err(failure) => problems.push(format!("{}: {}", key_of(volume), failure.message())),
@@ -104,6 +118,7 @@ async fn restore_volume(
     connection: &mut Connection,
     backup: &StoredBackup,
     volume: &Volume,
+    passphrase: Option<String>,
     globals: &Globals,
 ) -> Result<(), Failure> {
     let key = key_of(volume);
@@ -113,7 +128,8 @@ async fn restore_volume(
     warn_if_not_saved(backup, &key);
     let (tenant, name) = (volume.tenant.clone(), volume.name.clone());
     let target = VolumeTarget { tenant, name, detach: true, stranded: true, ..VolumeTarget::default() };
-    if let Some(started) = volume::restore(connection, target, &volume_file(&backup.path, &key)).await?.operation {
+    let file = volume_file(&backup.path, &key);
+    if let Some(started) = VolumeSource::open(&file)?.restore(connection, target, passphrase, None).await?.operation {
         operation::follow(connection, started, globals).await?;
     }
     if !globals.json() {

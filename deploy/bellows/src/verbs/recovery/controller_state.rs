@@ -1,12 +1,14 @@
 //! Writes the state folder of a stopped controller: from a backup, or from its own log.
 
+use std::io::Read;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::time::Duration;
 
-use bellows_controller::recovery::{self, RecoveredData};
+use bellows_controller::recovery::{self, BackupSource, RecoveredData, RecoveryError};
 
 use super::{RecoverArgs, RestoreArgs};
+use crate::backup_file::{BackupInput, UnsealError};
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::verbs::backup_folder;
@@ -18,8 +20,12 @@ pub fn restore(arguments: RestoreArgs, globals: &Globals) -> Result<(), Failure>
     let RestoreArgs { file, new_servers, passphrase_stdin, state, store, dry_run, .. } = arguments;
     let store = store.unwrap_or_else(|| state.join("images"));
     let passphrase = password::read("passphrase", passphrase_stdin)?;
-    let file = if file.is_dir() { backup_folder::checked_cluster_file(&file, &passphrase)? } else { file };
-    let data = recovery::restore(&file, &passphrase, (!dry_run).then_some((&state, &store)), new_servers);
+    let check = |file: &Path| match restore_file(file, &passphrase, None, false) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(Failure::from_error(&error)),
+    };
+    let file = if file.is_dir() { backup_folder::checked_cluster_file(&file, check)? } else { file };
+    let data = restore_file(&file, &passphrase, (!dry_run).then_some((&state, &store)), new_servers);
     if data.is_ok() && !dry_run && !globals.json() {
         output::message!(
             "note: users, tokens and settings are those of the backup. Users and tokens are refused until a node has reported the later \
@@ -34,6 +40,23 @@ pub fn restore(arguments: RestoreArgs, globals: &Globals) -> Result<(), Failure>
         );
     }
     Ok(())
+}
+
+fn restore_file(
+    path: &Path,
+    passphrase: &str,
+    target: Option<(&Path, &Path)>,
+    new_servers: bool,
+) -> Result<RecoveredData, RecoveryError> {
+    let open = || {
+        let input = BackupInput::open(path).map_err(|source| RecoveryError::Open { path: path.to_owned(), source })?;
+        match input.unseal(Some(passphrase)) {
+            Ok(content) => Ok(content as Box<dyn Read>),
+            Err(UnsealError::Passphrase) => Err(RecoveryError::Passphrase { path: path.to_owned() }),
+            Err(UnsealError::Damaged(source)) => Err(RecoveryError::Damaged { path: path.to_owned(), source }),
+        }
+    };
+    recovery::restore(&BackupSource { path, open: &open }, passphrase, target, new_servers)
 }
 
 pub fn recover(arguments: &RecoverArgs, globals: &Globals) -> Result<(), Failure> {

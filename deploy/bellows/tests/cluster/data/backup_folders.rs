@@ -70,13 +70,13 @@ fn signal(process: &BackgroundProcess, signal: Signal) {
 }
 
 #[track_caller]
-fn assert_fails(output: &Output, messages: &[&str]) {
+pub(super) fn assert_fails(output: &Output, messages: &[&str]) {
     let printed = text(&output.stderr);
     assert!(!output.status.success() && messages.iter().all(|part| printed.contains(part)), "{output:?}");
 }
 
 impl DataCluster {
-    fn fill(&self, tenant: &str, name: &str, node: &str) {
+    pub(super) fn fill(&self, tenant: &str, name: &str, node: &str) {
         let source = self.file("source");
         fs::create_dir_all(&source).and_then(|()| fs::write(format!("{source}/rows"), name)).expect("writable");
         self.cli.json(&["volume", "fill", name, &source, "--size", "16Mi", "--node", node, "--tenant", tenant]);
@@ -101,13 +101,13 @@ impl DataCluster {
         backup
     }
 
-    fn back_up_all(&self) -> Output {
+    pub(super) fn back_up_all(&self) -> Output {
         self.cli
             .run_with_input(&["backup", "--all", &self.file("backups"), "--keep=1", "--passphrase-stdin"], PASSPHRASE)
     }
 
     /// Returns the entries of the folder without its lock, oldest backup first.
-    fn backups(&self) -> Vec<PathBuf> {
+    pub(super) fn backups(&self) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.file("backups")).expect("it exists").flatten().map(|entry| entry.path());
         let mut paths: Vec<_> = entries.filter(|path| !path.ends_with(".lock")).collect();
         paths.sort();
@@ -117,6 +117,10 @@ impl DataCluster {
     fn restore_into_empty_folder(&self, passphrase: &str) -> Output {
         let arguments = ["restore", &self.file("backups"), "--state", &self.file("state"), "--passphrase-stdin"];
         self.cli.run_with_input(&arguments, passphrase)
+    }
+
+    pub(super) fn restore_volumes(&self, passphrase: &str) -> Output {
+        self.cli.run_with_input(&["restore", "--volumes", &self.file("backups"), "--passphrase-stdin"], passphrase)
     }
 
     fn last_success(&self) -> u64 {
@@ -189,7 +193,12 @@ fn two_tenants_and_a_database_under_writes_come_back_on_new_servers() {
 
     // The restore is interrupted during its first volume.
     new.local.json("slow", &["n1", "--rate", SLOW_RATE]);
-    let restore = BackgroundProcess::start(cli.command(&["restore", "--volumes", &backups]).stderr(Stdio::inherit()));
+    let restore_volumes = || {
+        let mut command = cli.command(&["restore", "--volumes", &backups, "--passphrase-stdin"]);
+        command.stdin(fs::File::open(new.file("etc/bellows-backup.passphrase")).expect("the guide has written it"));
+        command
+    };
+    let restore = BackgroundProcess::start(restore_volumes().stderr(Stdio::inherit()));
     eventually(|| match cli.rows(&["operation", "ls"]) {
         rows if rows.iter().any(|row| row["ended"] == false) => Ok(()),
         rows => Err(format!("{rows:?}")),
@@ -208,7 +217,7 @@ fn two_tenants_and_a_database_under_writes_come_back_on_new_servers() {
     cli.json(&["scale", "editor", "1", "--tenant", "blog"]);
     let read_drafts = cli.command(&["exec", "editor", "--tenant", "blog", "--", "/bin/sh", "-c", "cat /data/rows"]);
     assert_eq!(until_succeeds(read_drafts), "drafts");
-    assert_eq!(cli.json(&["restore", "--volumes", &backups])["restored"], json!([]));
+    assert!(until_succeeds(restore_volumes()).contains(r#""restored": []"#));
 
     // The restored cluster continues in the same folder.
     new.follow("Make backups", 0);
@@ -256,7 +265,7 @@ fn a_backup_that_fails_never_replaces_a_good_one() {
     let mut saved = fs::read(data(&good[0])).expect("it is kept");
     assert!(fs::read(data(&backups[1])).expect("it is carried over") == saved);
     cluster.until_node_is("n1", "down");
-    cli.fails(&["restore", "--volumes", &cluster.file("backups")], "bellows node rm n1");
+    assert_fails(&cluster.restore_volumes(PASSPHRASE), &["bellows node rm n1"]);
 
     // Neither a wrong passphrase nor a damaged file changes anything.
     assert_fails(&cluster.restore_into_empty_folder("not the passphrase"), &["passphrase", "is wrong"]);
@@ -265,7 +274,7 @@ fn a_backup_that_fails_never_replaces_a_good_one() {
     assert_fails(&cluster.restore_into_empty_folder(PASSPHRASE), &["data.ext4.zst", "checksum is wrong"]);
     assert!(!cluster.work.path().join("state").exists());
     cli.json(&["node", "rm", "n1"]);
-    cli.fails(&["restore", "--volumes", &cluster.file("backups")], "checksum is wrong");
+    assert_fails(&cluster.restore_volumes(PASSPHRASE), &["checksum is wrong"]);
     cluster.local.down();
 }
 

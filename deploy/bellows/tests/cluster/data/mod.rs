@@ -1,6 +1,7 @@
 //! Data survives faults and the procedures of the manual, and changes are whole or absent.
 
 mod apply;
+mod backup_files;
 mod backup_folders;
 mod image_volumes;
 mod recovery_page;

@@ -15,7 +15,7 @@ const PRELUDE: &str = r#"
 bellows() {
     case "$1 ${2-}" in
     'backup '*) echo "$PASSPHRASE" | "$BELLOWS" "$@" --passphrase-stdin ;;
-    'restore --volumes') "$BELLOWS" "$@" ;;
+    'restore --volumes') echo "$PASSPHRASE" | "$BELLOWS" "$@" --passphrase-stdin ;;
     'install controller') systemctl start bellows-controller ;;
     'restore '*) echo "$PASSPHRASE" | "$BELLOWS" "$@" --passphrase-stdin --state "$STATE" ;;
     'member recover') "$BELLOWS" "$@" --state "$STATE" ;;

@@ -43,9 +43,13 @@ fn a_restored_backup_adopts_the_running_replicas() {
     let work = tempfile::tempdir().expect("a temporary folder");
     cli.json(&["image", "load", path(&images::busybox(work.path())), "--name", "busybox"]);
     cli.apply(&sleeper("app", 2), &["--wait"]);
-    assert!(cli.run_with_input(&["backup", path(&file), "--passphrase-stdin"], PASSPHRASE).status.success());
-    let (before, bytes) = (cluster.replica_processes().programs, std::fs::read(&file).expect("written"));
-    assert!(!text(&bytes).contains("PRIVATE KEY"));
+    let [plain, bytes] = [&["--plain"][..], &[]].map(|flags| {
+        let arguments = [&["backup", path(&file), "--passphrase-stdin"], flags].concat();
+        assert!(cli.run_with_input(&arguments, PASSPHRASE).status.success());
+        std::fs::read(&file).expect("written")
+    });
+    let before = cluster.replica_processes().programs;
+    assert!(!text(&plain).contains("PRIVATE KEY"));
     let restore = |bytes: &[u8], passphrase| {
         std::fs::write(&bad, bytes).expect("writable");
         text(
@@ -59,14 +63,17 @@ fn a_restored_backup_adopts_the_running_replicas() {
     cluster.controller.kill();
     assert!(restore(&bytes, PASSPHRASE).contains("already has"));
     [&state, &store].into_iter().for_each(|folder| std::fs::remove_dir_all(folder).expect("removable"));
-    let flipped = |at: usize| [&bytes[..at], &[bytes[at] ^ 2], &bytes[at + 1..]].concat();
+    let flipped = |bytes: &[u8], at: usize| [&bytes[..at], &[bytes[at] ^ 2], &bytes[at + 1..]].concat();
     let format = 512 + r#"{"format":"#.len();
     for (bytes, message) in [
-        (flipped(1_600), "damaged"),
-        (flipped(bytes.len() / 2), "damaged"),
+        (flipped(&bytes, 1_600), "damaged"),
+        (flipped(&plain, 1_600), "damaged"),
+        (flipped(&plain, plain.len() / 2), "damaged"),
+        (bytes[..bytes.len() - 1].to_vec(), "damaged"),
+        (flipped(&bytes, bytes.len() / 2), "damaged"),
         (bytes[..bytes.len() / 2].to_vec(), "damaged"),
         (Vec::new(), "damaged"),
-        (flipped(format), "newer version"),
+        (flipped(&plain, format), "newer version"),
     ] {
         let refusal = restore(&bytes, PASSPHRASE);
         assert!(refusal.contains(message) && !state.exists(), "{refusal}");

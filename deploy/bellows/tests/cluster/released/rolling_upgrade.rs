@@ -51,6 +51,7 @@ pub fn upgrade_go_back_and_upgrade_again() {
     cluster.install_everywhere(today, Some(PREVIOUS));
     cluster.parts.cli.apply(&sleeper("late", 0), &[]);
     assert_eq!(cluster.level(), PREVIOUS);
+    cluster.parts.cli.json(&["volume", "backup", "data", &cluster.backup()]);
     cluster.go_back();
     assert_eq!(cluster.parts.cli.json(&words("get late"))["generation"], 1);
 
@@ -67,6 +68,7 @@ pub fn upgrade_go_back_and_upgrade_again() {
     assert_eq!(cluster.parts.replica_processes().programs, before);
     assert_eq!(shell(&cluster.parts.cli, "store", "cat /run/secrets/key /data/row"), "secret-saved");
     cluster.check_the_outdated_node();
+    cluster.check_backups_with_the_previous_command();
 
     // There is no way back now.
     let last = cluster.joined.last_mut().expect("two have joined");
@@ -180,6 +182,20 @@ impl UpgradedCluster {
         self.parts.agents[2].replace(Path::new(BELLOWS));
         cli.json(&words("wait late --timeout 60s"));
         assert!(!table().contains("upgrade this node"), "{}", table());
+    }
+
+    fn backup(&self) -> String {
+        utf8(&self.folder.path().join("data.ext4.zst")).to_owned()
+    }
+
+    /// That command sends a file as it is, so the controller has to check its label.
+    fn check_backups_with_the_previous_command(&self) {
+        let (previous, backup) = (self.parts.cli.using(&self.released), self.backup());
+        previous.fails(&["volume", "restore", "copy", &backup], "is of volume default/data");
+        previous.json(&["volume", "restore", "data", &backup]);
+        previous.json(&["volume", "backup", "data", &backup]);
+        previous.json(&["volume", "restore", "data", &backup]);
+        until_prints(&self.parts.cli, "store", "cat /data/row", "saved");
     }
 
     fn end(self) {
