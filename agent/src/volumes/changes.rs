@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, MutexGuard};
 
@@ -15,7 +16,11 @@ use tempfile::NamedTempFile;
 use super::error::failed_to;
 use super::file_lock::FileWork;
 use super::repairs::has_errors;
-use super::{CallCancellation, KeyListing, StoreState, VolumeError, VolumeStore, inode, report, sync_folder};
+use super::stream::UsedData;
+use super::{CallCancellation, KeyListing, StoreState, VolumeError, VolumeStore, inode, length, report, sync_folder};
+
+/// Allocating it prepares a new file for being a volume, as Btrfs needs.
+const FIRST_BLOCK: Bytes = Bytes(4 << 10);
 
 /// The files with which a volume is created.
 pub(crate) struct FirstFiles {
@@ -109,8 +114,7 @@ impl VolumeStore {
 
     /// Prefers the kernel's growth, which its journal protects against a crash. The caller holds the file's lock.
     pub(super) fn grow(&self, path: &Path, size: Bytes, is_used: bool) -> Result<(), VolumeError> {
-        let length = path.metadata().map_err(failed_to("read", path))?.len();
-        self.require_room(Bytes(size.0.saturating_sub(length)))?;
+        self.require_room(Bytes(size.0.saturating_sub(length(path)?)))?;
         if has_errors(path)? {
             return if is_used { Err(VolumeError::ErrorsWhileMounted) } else { self.grow_offline(path, size) };
         }
@@ -126,9 +130,27 @@ impl VolumeStore {
         }
     }
 
+    /// Grows a copy and renames it, because resize2fs has no journal. Until then the copy takes only the space of the data.
     fn grow_offline(&self, path: &Path, size: Bytes) -> Result<(), VolumeError> {
-        let volume = self.checked(path, UnmountedVolume::check)?;
-        volume.grow(size.0).and_then(|()| volume.mount()?.remove_lost_and_found()).map_err(failed_to("grow", path))
+        let original = self.checked(path, UnmountedVolume::check)?;
+        let ranges = &original.used_ranges().map_err(failed_to("read", path))?;
+        let data = UsedData { file: original.file(), path, ranges, cancellation: &CallCancellation::default() };
+        let old_length = length(path)?;
+        self.require_room(Bytes(data.bytes() + size.0.saturating_sub(old_length)))?;
+
+        let failed = |error| failed_to("grow", path)(error);
+        let copy = self.unfinished(FIRST_BLOCK)?;
+        copy.as_file().set_len(old_length.max(size.0)).map_err(failed)?;
+        data.for_each(|offset, piece| copy.as_file().write_all_at(piece, offset).map_err(failed))?;
+        let grown = UnmountedVolume::lock(copy.path()).map_err(failed)?;
+        grown.fill_file().and_then(|()| grown.mount()?.remove_lost_and_found()).map_err(failed)?;
+        copy.as_file().sync_all().map_err(failed)?;
+
+        // The rename is on disk before an app writes to the copy. Closing the original frees the space that the copy reserves.
+        copy.persist(path).map_err(|failure| failed(failure.error))?;
+        sync_folder(&self.folder)?;
+        drop(original);
+        volume::reserve(path).map_err(failed_to("reserve the space of", path))
     }
 
     fn create(

@@ -68,14 +68,22 @@ impl UnmountedVolume {
     /// Enlarges the file to at least `bytes`, and the file system to the file. [`Self::check`] must have passed.
     pub fn grow(&self, bytes: u64) -> io::Result<()> {
         allocate(&self.file, bytes)?;
+        // resize2fs may zero blocks by giving them back to the disk.
+        self.fill_file().and(reserve(&self.path))
+    }
+
+    /// Enlarges the file system to its file, without allocating the file's holes. [`Self::check`] must have passed.
+    ///
+    /// Like [`Self::grow`], it has no journal. A power failure can damage the file system, so this must not be the only copy.
+    pub fn fill_file(&self) -> io::Result<()> {
         let length = self.file.metadata()?.len();
         if Superblock::read(&self.file)?.fills(length) {
             return Ok(());
         }
         // Without -f it wants a check that has written to the file system.
         let resized = self.run("resize2fs", &["-f"]).and_then(|result| result.require_success("resize2fs"));
-        // resize2fs cuts the file to whole blocks, and may zero blocks by giving them back to the disk.
-        resized.and(allocate(&self.file, length)).and(reserve(&self.path)).and(self.file.sync_all())
+        // resize2fs cuts the file to whole blocks.
+        resized.and(allocate(&self.file, length)).and(self.file.sync_all())
     }
 
     pub fn mount(self) -> io::Result<OpenVolume> {

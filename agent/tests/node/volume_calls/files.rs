@@ -102,6 +102,28 @@ fn a_volume_grows_before_a_replica_starts() {
     });
 }
 
+/// The original is what a power failure would leave at any moment before the rename.
+#[test]
+fn growth_without_a_journal_leaves_the_original_as_it_is() {
+    with_node(async |node| {
+        let mut leader = TestLeader::start(&node).await;
+        leader.must(volume_call(Create, 1, 16)).await;
+        leader.run(1, 16, "echo kept >note").await;
+        leader.stop(1).await;
+        // The kernel does not grow a file system with errors, whatever the agent's capabilities.
+        damage(&node, "default.db.v1.g1.ext4", &["ssv state 3"]);
+        let (path, original) = (folder(&node).join("default.db.v1.g1.ext4"), node.dir.path().join("original"));
+        std::fs::hard_link(&path, &original).expect("it is on the same disk");
+
+        assert_eq!(leader.must(volume_call(Grow, 1, 200)).await.size.map(|size| size.size_bytes), Some(200 * MIB));
+        assert_eq!(bellows_runtime::volume::inspect(&original).expect("it is sound").size_bytes, 16 * MIB);
+        let reserved = std::os::unix::fs::MetadataExt::blocks(&path.metadata().expect("it exists")) * 512;
+        assert!(reserved >= 200 * MIB && names(&node) == ["default.db.v1.g1.ext4"], "{reserved} bytes");
+        assert_eq!(leader.run(2, 200, "busybox ls -A; busybox cat note").await, "note\nkept");
+        leader.shut_down(ReplicaShutdown::End).await;
+    });
+}
+
 #[test]
 fn a_file_system_with_errors_is_checked_before_use() {
     with_node(async |node| {
