@@ -22,6 +22,7 @@ mod api;
 mod auth;
 mod calls;
 mod certificates;
+mod client_liveness;
 mod clock;
 mod cluster_key;
 mod config;

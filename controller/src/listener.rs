@@ -22,6 +22,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::auth::{
     AnonymousConnections, AnonymousSlot, Authority, AuthorityError, Caller, CallerConnection, ClientCertificate, NoSlot,
 };
+use crate::client_liveness::{ClientLiveness, MAX_UNSENT_BYTES};
 
 const TLS_HANDSHAKE: u8 = 0x16;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,6 +50,8 @@ pub(crate) struct ConnectionRuntimes {
 pub(crate) struct ClientStream {
     io: Pin<Box<dyn ClientIo>>,
     kind: ConnectionKind,
+    /// Only for [`ConnectionKind::Other`] on the gRPC port.
+    liveness: Option<ClientLiveness>,
     pub(crate) connection: Arc<CallerConnection>,
 }
 
@@ -174,6 +177,7 @@ async fn handshake(
         return Ok(ClientStream {
             io: Box::pin(stream),
             kind: ConnectionKind::Other,
+            liveness: None,
             connection: Arc::new(connection),
         });
     }
@@ -198,7 +202,11 @@ async fn handshake(
     if let Some(runtime) = runtime {
         move_socket(socket, runtime)?;
     }
-    Ok(ClientStream { io: Box::pin(secure), kind, connection: Arc::new(connection) })
+    let liveness = (kind == ConnectionKind::Other && !is_http).then(ClientLiveness::new);
+    if liveness.is_some() {
+        socket2::SockRef::from(&*socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
+    }
+    Ok(ClientStream { io: Box::pin(secure), kind, liveness, connection: Arc::new(connection) })
 }
 
 /// Registers the socket with another runtime. Its events would otherwise still pass through the threads of this one.
@@ -207,6 +215,15 @@ fn move_socket(socket: &mut TcpStream, runtime: &Handle) -> io::Result<()> {
     let _entered = runtime.enter();
     *socket = TcpStream::from_std(duplicate.into())?;
     Ok(())
+}
+
+impl ClientStream {
+    fn watch_write<T>(&mut self, write: Poll<T>) -> Poll<T> {
+        if let Some(liveness) = &mut self.liveness {
+            liveness.after_write(&write);
+        }
+        write
+    }
 }
 
 impl tonic::transport::server::Connected for ClientStream {
@@ -219,13 +236,18 @@ impl tonic::transport::server::Connected for ClientStream {
 
 impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.io.as_mut().poll_read(cx, buffer)
+        let read = self.io.as_mut().poll_read(cx, buffer);
+        match &mut self.liveness {
+            Some(liveness) => liveness.after_read(cx, read),
+            None => read,
+        }
     }
 }
 
 impl AsyncWrite for ClientStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.io.as_mut().poll_write(cx, bytes)
+        let write = self.io.as_mut().poll_write(cx, bytes);
+        self.watch_write(write)
     }
 
     fn poll_write_vectored(
@@ -233,7 +255,8 @@ impl AsyncWrite for ClientStream {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.io.as_mut().poll_write_vectored(cx, parts)
+        let write = self.io.as_mut().poll_write_vectored(cx, parts);
+        self.watch_write(write)
     }
 
     /// HTTP/2 then writes the header and the data of a large frame together.
@@ -242,7 +265,8 @@ impl AsyncWrite for ClientStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.io.as_mut().poll_flush(cx)
+        let flush = self.io.as_mut().poll_flush(cx);
+        self.watch_write(flush)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -20,14 +20,19 @@ use super::gate::Gate;
 use super::operators::access::AccessService;
 use super::operators::service::OperatorService;
 use super::peers::MemberService;
+use crate::client_liveness::PING_INTERVAL;
 use crate::error::StartError;
 use crate::listener::{ClientStream, ConnectionKind};
 use crate::services::Services;
 
-/// Interval and timeout of the pings to a client that sends nothing. One that disappears is noticed after both.
-const KEEPALIVE: Duration = Duration::from_secs(2);
+/// Interval and timeout of the pings on a connection for Raft. A member that disappears is noticed after both.
+const KEEPALIVE_OF_RAFT: Duration = Duration::from_secs(2);
+/// Only a last resort. `client_liveness` notices much sooner that a client is gone, and counts data as a sign of life.
+const PING_TIMEOUT_OF_CLIENTS: Duration = Duration::from_secs(120);
 /// The core notices a lost node by its heartbeats, so pings only free the connection. Each agent also has an idle one at a follower.
 const KEEPALIVE_OF_AGENTS: Duration = Duration::from_secs(60);
+/// Larger than the window of one stream, which is 1 MiB. A backup could otherwise take all of it, and hold up the heartbeats.
+const WINDOW_OF_AGENTS: u32 = 4 << 20;
 
 /// All apps of one `apply`, including unchanged ones.
 const MAX_REQUEST_BYTES: usize = 64 << 20;
@@ -61,8 +66,13 @@ pub(crate) async fn serve(
     connections: mpsc::Receiver<ClientStream>,
     stopped: impl Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
-    let keepalive = Some(if kind == ConnectionKind::Agent { KEEPALIVE_OF_AGENTS } else { KEEPALIVE });
-    let server = Server::builder().http2_keepalive_interval(keepalive).http2_keepalive_timeout(keepalive);
+    let (interval, timeout) = match kind {
+        ConnectionKind::Raft => (KEEPALIVE_OF_RAFT, KEEPALIVE_OF_RAFT),
+        ConnectionKind::Agent => (KEEPALIVE_OF_AGENTS, KEEPALIVE_OF_AGENTS),
+        ConnectionKind::Other => (PING_INTERVAL, PING_TIMEOUT_OF_CLIENTS),
+    };
+    let server = Server::builder().http2_keepalive_interval(Some(interval)).http2_keepalive_timeout(Some(timeout));
+    let server = server.initial_connection_window_size((kind == ConnectionKind::Agent).then_some(WINDOW_OF_AGENTS));
     let incoming = ReceiverStream::new(connections).map(Ok::<_, std::io::Error>);
     server.serve_with_incoming_shutdown(gate, incoming, stopped).await
 }

@@ -110,6 +110,8 @@ pub async fn connect_within(endpoint: &Endpoint, limit: Duration) -> Result<Chan
     connector.enforce_http(false);
     connector.set_nodelay(endpoint.get_tcp_nodelay());
     connector.set_connect_timeout(endpoint.get_connect_timeout());
+    #[cfg(target_os = "linux")]
+    let connector = tower::ServiceExt::<http::Uri>::map_response(connector, limit_unsent_data);
     // With a connector, tonic counts lookups towards this timeout, also when the channel connects again by itself.
     let endpoint = endpoint.clone().connect_timeout(LOOKUP_TIMEOUT + limit);
 
@@ -120,6 +122,18 @@ pub async fn connect_within(endpoint: &Endpoint, limit: Duration) -> Result<Chan
             .map_err(|error| Status::from_error(Box::new(error)))
     };
     retry_after_slow_lookup(attempt).await.map_err(|error| Status::unavailable(bellows_types::error_chain(&error)))?
+}
+
+/// Keeps the kernel from queueing seconds of an upload on a slow link. Pings and heartbeats would wait behind that data.
+#[cfg(target_os = "linux")]
+fn limit_unsent_data(
+    stream: hyper_util::rt::TokioIo<tokio::net::TcpStream>,
+) -> hyper_util::rt::TokioIo<tokio::net::TcpStream> {
+    const MAX_UNSENT_BYTES: u32 = 32 << 10;
+    if let Err(error) = socket2::SockRef::from(stream.inner()).set_tcp_notsent_lowat(MAX_UNSENT_BYTES) {
+        tracing::debug!(%error, "cannot limit a connection's unsent data; a slow link may break it");
+    }
+    stream
 }
 
 /// Returns the position and the channel of the first endpoint that answers, or the error of the first in the list.

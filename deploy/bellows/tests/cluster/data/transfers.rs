@@ -143,3 +143,22 @@ fn the_only_reachable_data_is_neither_deleted_nor_replaced_by_an_empty_volume() 
     cli.fails(&["rollback", "db"], "no longer exists");
     cluster.local.down();
 }
+
+/// Pings and heartbeats wait behind the data. A volume fills the agent's connection, and an image the command's.
+#[test]
+fn backups_over_a_saturated_link_complete() {
+    let cluster = DataCluster::with_database(&[]);
+    let (cli, noise) = (&cluster.cli, cluster.work.path().join("noise"));
+    assert_eq!(shell(cli, "db", "dd if=/dev/urandom of=/data/large bs=1M count=2 2>/dev/null"), "");
+    std::fs::write(&noise, rand::random_iter().take(2 << 20).collect::<Vec<u8>>()).expect("writable");
+    let layout = crate::ordinary::image_of(&[&noise], &[])(cluster.work.path());
+    cli.json(&["image", "load", utf8(&layout), "--name", "noise"]);
+
+    cluster.local.json("slow", &["m1", "--rate", "2mbit"]);
+    cli.json(&["volume", "backup", "data", &cluster.file("volume")]);
+    cluster.back_up();
+    for name in ["volume", "cluster.backup"] {
+        assert!(std::fs::metadata(cluster.file(name)).expect("it is written").len() > 2 << 20, "{name}");
+    }
+    cluster.local.down();
+}
