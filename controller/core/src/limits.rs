@@ -15,7 +15,7 @@ pub const MAX_ENDED_OPERATIONS: usize = 200;
 const MIN_INCARNATION_STEP: u64 = 100;
 /// A restored copy draws its incarnation from this many numbers, because the same copy may have been restored before. If it draws the same one,
 /// the agents prove it.
-const RESTORED_INCARNATIONS: u64 = 1_000;
+pub(crate) const RESTORED_INCARNATIONS: u64 = 1_000;
 /// Removed nodes whose names are remembered. 60 bytes each are 60 KiB of a snapshot.
 pub const MAX_REMOVED_NODES: usize = 1_000;
 

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellows_core::ids::{LogIndex, NodeId, ReplicaId};
 use bellows_core::input::{Input, Request};
 use bellows_core::model::Model;
-use bellows_core::model::command::Outcome;
+use bellows_core::model::command::{Change, Command, Outcome};
 use bellows_core::model::group::MemberRecord;
 use bellows_core::model::volumes::VolumeRecord;
 use bellows_core::{Config, Core};
-use bellows_types::feature_level;
 use bellows_types::units::{Bytes, Millis};
 use bellows_types::volume::{HeldVolume, VolumeFileState, VolumeReport};
+use bellows_types::{Timestamp, feature_level};
 
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, resources, route};
@@ -66,6 +66,25 @@ fn agents_prove_that_the_state_is_a_copy() {
 #[test]
 fn a_known_copy_starts_a_new_incarnation() {
     check(true);
+}
+
+#[test]
+fn restores_without_nodes_differ_although_they_draw_the_same_incarnation() {
+    let distinct_ids = |level, incarnations: &[u64]| {
+        let restores = incarnations.iter().flat_map(|incarnation| (0..50).map(|at| (*incarnation, Timestamp(at))));
+        let restored = restores.map(|(incarnation, at)| {
+            let mut model = Model { incarnation, ..Model::default() };
+            model.group.feature_level = level;
+            let command =
+                Command { at, by: String::new(), key: String::new(), change: Change::SkipIds { incarnation } };
+            bellows_core::model::apply::apply(&mut model, LogIndex(1), &command);
+            (model.last_app, model.last_secret_version, model.last_operation)
+        });
+        restored.collect::<BTreeSet<_>>().len()
+    };
+    assert_eq!(distinct_ids(feature_level::LATEST, &[101]), 50);
+    assert_eq!(distinct_ids(feature_level::LATEST, &[101, 102, 1_100]), 150);
+    assert_eq!(distinct_ids(feature_level::PREVIOUS, &[101]), 1, "version 0.4 must get the same result");
 }
 
 const OWNER: NodeId = NodeId(1);

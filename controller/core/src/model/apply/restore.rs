@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Application;
 use crate::ids::{AppId, NodeId, OperationId, RevisionNumber};
-use crate::limits::incarnation_step;
+use crate::limits::{RESTORED_INCARNATIONS, incarnation_step};
 use crate::model::command::{AdoptedRevision, Outcome, Refusal, UnknownNode};
 use crate::model::operations::OperationPhase;
 use crate::model::volumes::VolumeRecord;
@@ -16,6 +16,8 @@ const IDS_PER_INCARNATION: u32 = 1_000;
 const NODE_IDS_PER_INCARNATION: u32 = 10;
 /// Twenty restores. An agent that claims an absurd incarnation cannot use up the ids.
 const MAX_INCARNATION_STEP: u64 = 20_000;
+/// A restore without nodes skips up to this part of the ids that are left, in addition.
+const SHARE_FOR_NEW_SERVERS: u32 = 64;
 /// Revisions after an adopted one may have existed.
 const REVISIONS_AFTER_ADOPTED: u32 = 50_000;
 /// Leaves room for the ids that follow, also after thousands of restores.
@@ -27,7 +29,8 @@ impl Application<'_> {
         if step == 0 {
             return;
         }
-        let (model, ids) = (&mut *self.model, step * IDS_PER_INCARNATION);
+        let ids = step * IDS_PER_INCARNATION + self.skipped_without_nodes();
+        let model = &mut *self.model;
         let skip = |last| skipped(last, ids);
         model.ids_skipped_for = incarnation;
         model.restored_at = self.command.at.max(model.restored_at);
@@ -49,6 +52,20 @@ impl Application<'_> {
         }
         model.awaited_nodes = model.nodes.keys().copied().collect();
         self.drop_outdated_plans();
+    }
+
+    /// Returns a second random part of the jump, for a restore in which no agent can show that its incarnation was drawn before.
+    ///
+    /// It is a multiple of the range of the first part, so that different incarnations still continue with different ids. The
+    /// milliseconds of the command's time serve as the random number.
+    fn skipped_without_nodes(&self) -> u32 {
+        // Version 0.4 would apply the same command without it.
+        if !self.model.nodes.is_empty() || !self.model.group.stores_new_data() {
+            return 0;
+        }
+        let range = RESTORED_INCARNATIONS as u32 * IDS_PER_INCARNATION;
+        let choices = HIGHEST_SKIPPED.saturating_sub(self.model.last_app.0) / SHARE_FOR_NEW_SERVERS / range;
+        (self.command.at.0 % u64::from(choices.max(1))) as u32 * range
     }
 
     pub(super) fn await_nodes(&mut self, added: &[NodeId], removed: &[NodeId]) {
