@@ -91,9 +91,7 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::RaiseFeatureLevel(level) => Wire::RaiseFeatureLevel(*level),
         Change::KeepFiles(kept) => Wire::KeepFiles(super::declarations::kept_files_to_log(kept)),
         Change::Resume => Wire::Resume(wire::Resume {}),
-        Change::RecordEnded { ended } => {
-            Wire::RecordEnded(wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() })
-        }
+        Change::RecordEnded { ended } => Wire::RecordEnded(ended_to_log(ended)),
         Change::ChooseRange(range) => Wire::ChooseRange(range.to_string()),
         Change::ApplyApps { apps, new_volumes, removed, fingerprint, secrets, is_rollback } => {
             Wire::ApplyApps(apps_to_log(apps, new_volumes, removed, *fingerprint, secrets, *is_rollback))
@@ -121,6 +119,10 @@ fn change_to_log(change: &Change) -> wire::command::Change {
         Change::Pool(change) => Wire::Pool(pool_change_to_log(change)),
         Change::SetMetric(update) => Wire::SetMetric(metric_update_to_log(update)),
     }
+}
+
+fn ended_to_log(ended: &[bellows_core::model::TerminatedReplica]) -> wire::RecordEnded {
+    wire::RecordEnded { ended: ended.iter().map(terminated_to_log).collect() }
 }
 
 fn set_node_state_to_log(node: NodeId, state: NodeState) -> wire::SetNodeState {

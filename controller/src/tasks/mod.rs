@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::{Code, Status};
 pub(crate) use uploads::{DataStream, Uploads};
-pub(crate) use volumes::{data_of, size_of};
+pub(crate) use volumes::size_of;
 
 use crate::calls::CallHub;
 use crate::certificates::{CertificateHub, read_secrets, run_acme_step};

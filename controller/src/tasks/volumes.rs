@@ -142,6 +142,6 @@ pub(crate) async fn size_of(mut call: OpenCall) -> Result<Option<VolumeSize>, St
     Ok(size)
 }
 
-pub(crate) fn data_of(call: OpenCall) -> DataStream {
+fn data_of(call: OpenCall) -> DataStream {
     Box::pin(call.map(|reply| Ok(if let Some(ReplyBody::Data(data)) = reply?.body { data } else { Vec::new() })))
 }

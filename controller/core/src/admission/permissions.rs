@@ -6,7 +6,7 @@ use bellows_types::app::Route;
 use bellows_types::ports::{
     AGENT_METRICS_PORT, CONTROLLER_PORT, DASHBOARD_PORT, HEALTH_PORT, INGRESS_PORT, INGRESS_TLS_PORT, LINK_PORT,
 };
-use bellows_types::{AppId, AppSpec, Bytes};
+use bellows_types::{AppId, AppSpec, Bytes, OperationId};
 
 use super::{AdmissionContext, ports, relations};
 use crate::context::ClusterView;
@@ -90,12 +90,7 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
         Request::MoveVolume { key, .. } | Request::RestoreVolume { key, .. } | Request::RemoveVolume { key } => {
             account.check(Volumes, Tenant(split_key(key).0))
         }
-        Request::CancelOperation { id } => {
-            let operation = model.operation(*id).ok_or_else(|| Refusal::unknown_operation(*id))?;
-            // A move that is part of a drain belongs to the admin who has started that.
-            let tenant = operation.work.tenant().filter(|_| operation.parent.is_none());
-            account.check(if tenant.is_some() { Volumes } else { Cluster }, AccessTarget::tenant_or_cluster(tenant))
-        }
+        Request::CancelOperation { id } => check_cancellation(view, account, *id),
         Request::AdoptOrphan { id } | Request::RemoveOrphan { id } => check_orphan(account, id),
         Request::Access(change) => check_access_change(view, account, change),
         Request::SetRebalancing(_)
@@ -117,6 +112,14 @@ fn check_account(view: &ClusterView<'_>, account: &Account, request: &Request) -
         | Request::RotateKey
         | Request::DrainWithVolumes { .. } => account.check(Cluster, AccessTarget::Cluster),
     }
+}
+
+fn check_cancellation(view: &ClusterView<'_>, account: &Account, id: OperationId) -> Result<(), Refusal> {
+    let operation = view.model.operation(id).ok_or_else(|| Refusal::unknown_operation(id))?;
+    // A move that is part of a drain belongs to the admin who has started that.
+    let tenant = operation.work.tenant().filter(|_| operation.parent.is_none());
+    let action = if tenant.is_some() { AccessAction::Volumes } else { AccessAction::Cluster };
+    account.check(action, AccessTarget::tenant_or_cluster(tenant))
 }
 
 /// A secret needs the action even if it has that value already, because the answer would tell that.

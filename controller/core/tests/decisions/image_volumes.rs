@@ -102,7 +102,7 @@ fn a_service_with_at_most_one_replica_gets_a_volume_for_each_folder_that_it_does
         assert!(matches!(again, Some(Outcome::App { changed: false, .. })), "{again:?}");
     }
 
-    let policy = Scale::Auto(elastic(0, 1, A_WHILE, vec![ScalingPolicy::Concurrency { target: 1 }]).into());
+    let policy = Scale::Auto(elastic(0, 1, A_WHILE, vec![ScalingPolicy::Concurrency { target: 1 }]));
     let mut request = with_folders(AppSpec { scale: policy, ..app("wiki", 1) }, &["/data"]);
     if let Request::Apply { apps, .. } = &mut request {
         let sizes = [("shop--wiki--data".to_owned(), Bytes(1 << 30))].into();

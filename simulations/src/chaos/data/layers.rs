@@ -93,9 +93,11 @@ impl Simulation {
     pub(crate) fn lose_unheld_layers(&mut self, server: ServerIndex) {
         let running: BTreeSet<ReplicaId> = self.servers[server].runtime.running().iter().map(|one| one.0).collect();
         let LayerHistory { temporary, unsaved, .. } = &mut self.data.layers;
-        for (_, lost) in temporary.extract_if(.., |(at, replica), _| *at == server && !running.contains(replica)) {
+        let is_lost = |(at, replica): &(ServerIndex, ReplicaId)| *at == server && !running.contains(replica);
+        for (_, lost) in temporary.iter().filter(|(key, _)| is_lost(key)) {
             unsaved.values_mut().for_each(|writes| writes.retain(|write| !lost.contains(write)));
         }
+        temporary.retain(|key, _| !is_lost(key));
     }
 
     pub(super) fn writes_of(&mut self, server: ServerIndex, folder: Option<&StoppedFolder>) -> Writes {
