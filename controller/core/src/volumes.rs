@@ -317,7 +317,7 @@ impl<'a> ClusterView<'a> {
             let name = with_tenant_flag(&app.current.spec.tenant, &app.current.spec.name);
             Some(format!(
                 "volume {key} gets the files of the replica when that next stops. Until then they are in no backup, and \
-                 a reboot deletes them; run `bellows restart {name}`"
+                 a power failure deletes them; run `bellows restart {name}`"
             ))
         };
         self.lost_data(key, record)

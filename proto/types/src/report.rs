@@ -62,7 +62,7 @@ pub struct NodeUsage {
 /// How far the drain of a node is whose server shuts down. The leader sends it to the node's agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShutdownProgress {
-    /// Replicas that the drain has yet to stop. Those with volumes stay, and do not count.
+    /// Replicas that the drain has yet to stop. Those with volumes count only until their files are saved.
     pub replicas: u32,
     /// Those of them for which no other node has capacity, and no pool has a server.
     pub without_capacity: u32,

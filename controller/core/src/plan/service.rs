@@ -70,6 +70,7 @@ impl Features {
 fn follow_up(ctx: &mut LeaderContext<'_>, declared: &App, features: Features) -> bool {
     let app = declared.id;
     crate::routing::mark_asleep(ctx, app);
+    super::shutdown::save_files(ctx, app);
     if features.has_standby {
         standby::retire_outdated(ctx, app);
         standby::retire_overdue_start(ctx, declared);

@@ -1,12 +1,13 @@
 //! What the shutdown of a node's server adds to its drain: earlier stops, and all replacements at once.
 
+use bellows_types::reason::Reason;
 use bellows_types::report::ShutdownProgress;
 use bellows_types::{AppId, Millis, NodeId, Timestamp};
 
-use super::retire::drain_deadline;
+use super::retire::{drain_deadline, is_retirable, retire};
 use super::workers::stop_grace;
-use crate::context::ClusterView;
-use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaRole};
+use crate::context::{ClusterView, LeaderContext};
+use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaRole, RetirementCause};
 
 /// Returns when the drain of its node stops a replica, even if it is busy or has no replacement.
 ///
@@ -37,6 +38,20 @@ pub fn replicas_to_replace(view: &ClusterView<'_>, app: AppId) -> u32 {
     view.replicas_of(app).map(|(_, replica)| u32::from(waits(replica))).sum()
 }
 
+/// Stops a replica whose files a volume has yet to get, because the shutdown would delete them.
+pub fn save_files(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let view = ctx.view();
+    if view.state.draining.is_empty() {
+        return;
+    }
+    let loses_files = |one: &Replica| view.shutdown_of(one.node).is_some() && view.has_files_to_save(app, one.node);
+    let unsaved = view.replicas_of(app).filter(|(_, one)| is_retirable(one) && loses_files(one));
+    for slot in unsaved.map(|(slot, _)| slot).collect::<Vec<_>>() {
+        let reason = Reason::new("drain_deadline", "its server shuts down, and its volume has yet to get its files");
+        retire(ctx, slot, RetirementCause::Drained, reason, Some(ctx.now));
+    }
+}
+
 /// Returns `None` unless the node's server shuts down.
 pub fn progress(view: &ClusterView<'_>, node: NodeId) -> Option<ShutdownProgress> {
     view.shutdown_of(node)?;
@@ -44,7 +59,8 @@ pub fn progress(view: &ClusterView<'_>, node: NodeId) -> Option<ShutdownProgress
         replica.ownership == OwnershipStatus::Orphan
             || view.model.apps.get(&replica.app).is_some_and(|declared| declared.has_volumes())
     };
-    let mut progress = ShutdownProgress::default();
+    let unsaved = view.model.volumes.values().filter(|volume| volume.node == node && volume.is_in_replica());
+    let mut progress = ShutdownProgress { replicas: unsaved.map(|_| 1).sum(), ..ShutdownProgress::default() };
     for replica in view.replicas_of_node(node).filter(|replica| !stays(replica)) {
         progress.replicas += 1;
         progress.without_capacity += u32::from(lacks_capacity(view, replica));

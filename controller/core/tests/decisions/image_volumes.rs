@@ -181,6 +181,21 @@ fn a_stored_app_gets_its_volume_from_its_replica_when_that_has_stopped() {
 }
 
 #[test]
+fn a_shutdown_waits_until_the_volume_has_the_files() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(app("wiki", 1)));
+    complete(&mut cluster, "wiki");
+    let home = cluster.core.view().locate(cluster.running(cluster.app("wiki"))[0]).expect("it runs").1;
+    let awaited = |cluster: &TestCluster| Some(cluster.notices[&home].last()?.shutdown?.replicas);
+
+    cluster.agents.get_mut(&home).expect("it joined").shuts_down_at = Some(cluster.now + Millis(60_000));
+    cluster.run(Millis(5_000));
+    assert_eq!((cluster.running(cluster.app("wiki")), awaited(&cluster)), (vec![], Some(1)));
+    assert!(create_volume(&mut cluster).1.is_some());
+    assert_eq!(awaited(&cluster), Some(0));
+}
+
+#[test]
 fn a_rollback_keeps_a_volume_that_a_later_image_has_brought() {
     let mut cluster = cluster();
     deploy(&mut cluster, with_folders(app("wiki", 1), &[]));
