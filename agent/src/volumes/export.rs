@@ -64,7 +64,7 @@ struct VolumeSnapshot<'a, O: BackupOutput> {
 enum SnapshotSource<'a, O: BackupOutput> {
     Copy(File),
     /// The disk has no space for a copy.
-    Held(BackupHold<'a, O>),
+    Held(Box<BackupHold<'a, O>>),
 }
 
 impl<'a, O: BackupOutput> FreezeNotice<'a, O> {
@@ -219,7 +219,7 @@ impl VolumeStore {
             Err(error) => {
                 let (volume, cause) = (&hold.volume.key, error_chain(&error));
                 tracing::info!(volume, cause, "no local copy; the volume stays frozen during its backup");
-                SnapshotSource::Held(hold)
+                SnapshotSource::Held(Box::new(hold))
             }
         };
         Ok(VolumeSnapshot { source, path, size, ranges })
