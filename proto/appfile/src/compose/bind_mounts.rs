@@ -89,12 +89,11 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
             false => Ok(volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE))),
         };
     }
-    // A database must not be overwritten by a later state of its source, and large data belongs into no image.
+    // A database must not be overwritten by a later state of its source.
     let fill = fill_advice(draft, source);
-    let is_data = is_writable && is_data(source, target);
-    let has_data = format!("{shown} has data, and changes to it cannot be kept; add `:ro` for a copy, or {fill}");
-    if (is_data && !is_kept) || (is_writable && has_database(source)) {
-        return mount.refuse(has_data);
+    if is_writable && (is_data(source, target) || has_database(source)) {
+        return mount
+            .refuse(format!("{shown} has data, and changes to it cannot be kept; add `:ro` for a copy, or {fill}"));
     }
     let remedy = format!("mount single files, COPY it in a `build`, or {fill}");
     if has_secrets(draft, source) {
@@ -105,7 +104,6 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         Ok(bytes) if draft.copied_bytes + bytes <= MAX_BYTES => {
             return Ok(volume_or(VolumeFiles::Copy { bytes }, BindTranslation::Copy { bytes }));
         }
-        _ if is_data => return mount.refuse(has_data),
         Ok(_) | Err(FileSourceError::TooLarge | FileSourceError::TooManyEntries) => {
             "exceeds the 250 KiB that are copied into an app"
         }
@@ -228,7 +226,7 @@ fn has_ending(path: &Path, endings: &str) -> bool {
     path.extension().is_some_and(|ending| endings.split(' ').any(|known| ending == known))
 }
 
-/// Goes by names. Data that is missed becomes a volume or a read-only copy, so no write to it is lost.
+/// Goes by names. Data that is missed becomes a read-only copy, or a volume that keeps each file that it replaces.
 fn is_data(source: &Path, target: &str) -> bool {
     let has_data_name = DATA_NAMES.split(' ').any(|name| Path::new(target).ends_with(name));
     let is_state = source.is_dir() && Path::new(target).parent() == Some(Path::new("/var/lib"));

@@ -175,7 +175,7 @@ fn a_mount_is_left_out_only_if_the_image_has_its_files() {
         &[
             ("build: big\n    volumes: ['./big/src:/other:ro']", &["exceeds"]),
             ("build: big\n    volumes: ['./big/models:/app/models']", &["exceeds"]),
-            ("volumes: ['./big/src:/site']", &["add `:ro`"]),
+            ("volumes: ['./big/src:/site']\n    scale: 2", &["add `:ro`"]),
         ],
     );
 }
