@@ -14,7 +14,7 @@ use bellows_registry::blocking;
 use bellows_runtime::mount_spec::{
     ContainerMount, MountSource, MountedEntry, MountedEntryKind, MountedFile, MountedFolder, VolumeMountOptions,
 };
-use bellows_runtime::volume::{OpenVolume, VolumeSource};
+use bellows_runtime::volume::{OpenVolume, SourceFolder};
 use bellows_runtime::{ContainerId, ContainerSpec};
 use bellows_types::app::mounts::{SECRETS_FOLDER, fill_template};
 use bellows_types::error_chain;
@@ -62,7 +62,7 @@ impl ReplicaMounts {
                 self.volumes.claim(replica, &app.tenant, volume).map_err(|error| failed(volume, &error))?;
             if let Some(source) = mounts.files.iter().find(|file| is_source(file, volume)) {
                 let (entries, (uid, gid)) = (folder_entries(source), owner(&source.owner)?);
-                let updated = mount.update_from(VolumeSource::Entries(&entries), &app.name, (uid.into(), gid.into()));
+                let updated = mount.update_from(SourceFolder::Entries(&entries), &app.name, (uid.into(), gid.into()));
                 updated.map_err(|error| failed(volume, &error))?;
             }
             follow_image(&mount, volume, app, image, user)?;
@@ -200,7 +200,7 @@ fn follow_image(
         OnNewImage::Unspecified => Ok(false),
         OnNewImage::Stop => mount.hides_files_of(root, id, path),
         OnNewImage::Update => {
-            mount.update_from(VolumeSource::Image { root, id, path }, &app.name, user).map(|()| false)
+            mount.update_from(SourceFolder::Image { root, id, path }, &app.name, user).map(|()| false)
         }
     };
     if !would_hide.map_err(|error| failed(volume, &error))? {

@@ -3,6 +3,8 @@
 //! A manifest in the volume lists what was written. An entry that the source has not changed since is left alone,
 //! whatever the containers did with it. Nothing that they wrote is deleted: if it is in the way, it is renamed.
 //!
+//! A web server may publish the whole folder, so the manifest and the renamed files have names that nobody can guess.
+//!
 //! Containers may use the volume meanwhile, and this runs as the host's root. It therefore follows no link in the volume.
 
 use std::collections::BTreeMap;
@@ -24,7 +26,7 @@ use super::{OpenVolume, tree_copy};
 use crate::mount_spec::{MountedEntry, MountedEntryKind};
 use crate::mounted_folder::{self, set_attributes};
 
-const MANIFEST: &str = ".bellows-source";
+const MANIFEST_PREFIX: &str = ".bellows-source-";
 /// A file is written under this name, and then renamed.
 const UNFINISHED: &str = ".bellows-source.new";
 /// A container can replace the manifest. A real one of this size has about a million entries.
@@ -34,7 +36,7 @@ const FOLDER: &str = "folder";
 
 /// The folder whose files a volume gets.
 #[derive(Clone, Copy, Debug)]
-pub enum VolumeSource<'a> {
+pub enum SourceFolder<'a> {
     /// Folders come before their entries.
     Entries(&'a [MountedEntry]),
     /// `id` names the image's content, so that its files are read only once.
@@ -75,15 +77,16 @@ enum SourceKind<'a> {
 
 impl OpenVolume {
     /// Writes what has changed in the source since the last call. An empty volume goes to `owner`.
-    pub fn update_from(&self, source: VolumeSource<'_>, app: &str, owner: (u32, u32)) -> io::Result<()> {
+    pub fn update_from(&self, source: SourceFolder<'_>, app: &str, owner: (u32, u32)) -> io::Result<()> {
         let _lock = PopulateLock::acquire(&self.device.path);
-        let before = self.read_manifest()?;
+        let name = self.manifest_name()?;
+        let before = self.read_manifest(&name)?;
         let mut manifest = before.clone();
         let folder;
         let entries = match source {
-            VolumeSource::Entries(entries) => entries.iter().map(SourceEntry::declared).collect(),
-            VolumeSource::Image { id, .. } if manifest.images.get(app).is_some_and(|last| last == id) => return Ok(()),
-            VolumeSource::Image { root, id, path } => {
+            SourceFolder::Entries(entries) => entries.iter().map(SourceEntry::declared).collect(),
+            SourceFolder::Image { id, .. } if manifest.images.get(app).is_some_and(|last| last == id) => return Ok(()),
+            SourceFolder::Image { root, id, path } => {
                 manifest.images.insert(app.to_owned(), id.to_owned());
                 folder = image_folder(root, path)?;
                 folder.as_ref().map_or(Ok(Vec::new()), |folder| SourceEntry::all_in(&path_of(folder)))?
@@ -95,7 +98,7 @@ impl OpenVolume {
         }
 
         let mut removed = before.entries.clone();
-        for entry in entries.iter().filter(|entry| !entry.is_top() && entry.path != Path::new(MANIFEST)) {
+        for entry in entries.iter().filter(|entry| !entry.is_top() && !is_manifest(entry.path.as_os_str())) {
             let path = entry.path.to_string_lossy().into_owned();
             let (old, content) = (removed.remove(&path), entry.content()?);
             if old.as_ref().is_none_or(|old| old.content != content || old.mode != entry.mode) {
@@ -109,12 +112,23 @@ impl OpenVolume {
             self.remove_if_unchanged(Path::new(path), old).map_err(|error| explain(path, &error))?;
             manifest.entries.remove(path);
         }
-        if manifest == before { Ok(()) } else { self.write_manifest(&manifest) }
+        if manifest == before { Ok(()) } else { self.write_manifest(&name, &manifest) }
+    }
+
+    /// Returns a new name if the volume has no manifest.
+    fn manifest_name(&self) -> io::Result<OsString> {
+        for entry in fs::read_dir(path_of(&self.root))? {
+            let name = entry?.file_name();
+            if is_manifest(&name) {
+                return Ok(name);
+            }
+        }
+        Ok(format!("{MANIFEST_PREFIX}{}", random_word()).into())
     }
 
     /// Without a valid manifest, all entries count as new.
-    fn read_manifest(&self) -> io::Result<Manifest> {
-        let Some(file) = open_file(&self.root, MANIFEST.as_ref())? else { return Ok(Manifest::default()) };
+    fn read_manifest(&self, name: &OsStr) -> io::Result<Manifest> {
+        let Some(file) = open_file(&self.root, name)? else { return Ok(Manifest::default()) };
         match serde_json::from_reader(BufReader::new(file.take(MAX_MANIFEST_BYTES))) {
             Err(error) if error.is_io() => Err(error.into()),
             parsed => Ok(parsed.unwrap_or_default()),
@@ -122,12 +136,12 @@ impl OpenVolume {
     }
 
     /// The files reach the disk first, so that the manifest never lists one that a crash has lost.
-    fn write_manifest(&self, manifest: &Manifest) -> io::Result<()> {
+    fn write_manifest(&self, name: &OsStr, manifest: &Manifest) -> io::Result<()> {
         let text = serde_json::to_vec(manifest)?;
-        let entry = SourceEntry { path: MANIFEST.into(), kind: SourceKind::Bytes(&text), mode: 0o644, owner: None };
+        let entry = SourceEntry { path: name.into(), kind: SourceKind::Bytes(&text), mode: 0o644, owner: None };
         entry.write_unfinished(&self.root)?;
         rustix::fs::syncfs(&self.root)?;
-        Ok(rustix::fs::renameat(&self.root, UNFINISHED, &self.root, MANIFEST)?)
+        Ok(rustix::fs::renameat(&self.root, UNFINISHED, &self.root, name)?)
     }
 
     /// An existing entry is overwritten only if it has one of the `known` contents.
@@ -241,19 +255,23 @@ fn provide_folder(parent: &OwnedFd, name: &OsStr, mode: u32, owner: Option<(u32,
     set_attributes(&folder, owner.map_or_else(|| owner_of(parent), Ok)?, mode).map(|()| folder)
 }
 
-/// Renames an entry, if there is one, to `.NAME.replaced-1`. Programs that read all files of a folder skip such names.
+/// Renames an entry, if there is one, to `.NAME.replaced-RANDOM`. Programs that read all files of a folder skip such names.
 fn set_aside(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     // The longest name has 255 bytes.
-    let start = OsStr::from_bytes(&name.as_bytes()[..name.len().min(230)]);
-    for number in 1_u32.. {
-        let aside = OsString::from_iter([".".as_ref(), start, format!(".replaced-{number}").as_ref()]);
-        match rustix::fs::renameat_with(parent, name, parent, aside, RenameFlags::NOREPLACE) {
-            Ok(()) | Err(Errno::NOENT) => break,
-            Err(Errno::EXIST) => {}
-            Err(errno) => return Err(errno.into()),
-        }
+    let start = OsStr::from_bytes(&name.as_bytes()[..name.len().min(220)]);
+    let aside = OsString::from_iter([".".as_ref(), start, format!(".replaced-{}", random_word()).as_ref()]);
+    match rustix::fs::renameat_with(parent, name, parent, aside, RenameFlags::NOREPLACE) {
+        Ok(()) | Err(Errno::NOENT) => Ok(()),
+        Err(errno) => Err(errno.into()),
     }
-    Ok(())
+}
+
+fn is_manifest(name: &OsStr) -> bool {
+    name.as_bytes().starts_with(MANIFEST_PREFIX.as_bytes())
+}
+
+fn random_word() -> String {
+    format!("{:016x}", rand::random::<u64>())
 }
 
 /// Returns the checksum of a file, the target of a link, or [`FOLDER`]. `None` if there is no entry.
