@@ -14,11 +14,14 @@ const MAX_FOLDERS: usize = 32;
 /// Returns the architecture in the config of a stored manifest. An image without a known one counts as amd64, and its node says why it
 /// cannot run.
 pub(super) fn read_architecture(store: &Store, manifest: &Digest) -> bellows_image::Result<Architecture> {
-    let read = |what, digest: &Digest| {
-        store.read_metadata(what, digest).map(|bytes| serde_json::from_slice::<Value>(&bytes).unwrap_or_default())
-    };
-    let config = read("manifest", manifest)?["config"]["digest"].as_str().unwrap_or_default().parse()?;
-    Ok(read("config", &config)?["architecture"].as_str().and_then(|name| name.parse().ok()).unwrap_or_default())
+    let config = serde_json::from_slice::<Value>(&read_config(store, manifest)?).unwrap_or_default();
+    Ok(config["architecture"].as_str().and_then(|name| name.parse().ok()).unwrap_or_default())
+}
+
+/// Also reads the config of an image that cannot run.
+pub(super) fn read_config(store: &Store, manifest: &Digest) -> bellows_image::Result<Vec<u8>> {
+    let manifest = serde_json::from_slice::<Value>(&store.read_metadata("manifest", manifest)?).unwrap_or_default();
+    store.read_metadata("config", &manifest["config"]["digest"].as_str().unwrap_or_default().parse()?)
 }
 
 /// Ignores what is malformed, because the image may run nevertheless.

@@ -144,9 +144,7 @@ impl ImageService {
     /// Reads the config of the first architecture that the controller has.
     pub(crate) async fn facts(&self, manifests: &ManifestDigests) -> Option<ImageFacts> {
         let Ok(digests) = parse_digests(manifests.values()) else { return Some(ImageFacts::default()) };
-        let read = |digest: Digest| {
-            self.on_disk(move |store| store.read_metadata("config", &store.manifest_blobs(&digest)?[1].digest))
-        };
+        let read = |digest: Digest| self.on_disk(move |store| super::config::read_config(store, &digest));
         for digest in digests.iter().copied() {
             if let Ok(config) = read(digest).await {
                 return Some(super::config::read_facts(&config));
