@@ -32,11 +32,8 @@ pub(crate) struct FirstFiles {
 }
 
 impl FirstFiles {
-    /// Returns `declared`, or more if the files would fill over half of it.
-    fn volume_size(&self, declared: Bytes) -> io::Result<Bytes> {
-        const FILE_SYSTEM_BYTES: u64 = 32 << 20;
-        let twice = 2 * self.folder.needed_bytes()?;
-        Ok(if twice <= declared.0 { declared } else { Bytes(twice.next_multiple_of(1 << 20) + FILE_SYSTEM_BYTES) })
+    fn volume_size(&self, declared: Bytes, room: Bytes) -> Result<Bytes, VolumeError> {
+        Ok(size_for_files(Bytes(self.folder.needed_bytes().map_err(VolumeError::NotSaved)?), declared, room))
     }
 
     /// Also records the image's files, with which those of later images are compared.
@@ -45,6 +42,17 @@ impl FirstFiles {
         OpenVolume::open(file)?.hides_files_of(root, &id, Path::new(&self.path))?;
         self.folder.copy_into(file)
     }
+}
+
+/// Returns `declared`, or more if the files would fill over half of it. The files exist nowhere else, so a disk without
+/// that much room gets a smaller volume, which grows later.
+fn size_for_files(files: Bytes, declared: Bytes, room: Bytes) -> Bytes {
+    const FILE_SYSTEM_BYTES: u64 = 32 << 20;
+    if 2 * files.0 <= declared.0 && declared <= room {
+        return declared;
+    }
+    let least = 2 * files.0 + FILE_SYSTEM_BYTES;
+    Bytes(least.max(declared.0.min(room.0 / 2)).next_multiple_of(1 << 20))
 }
 
 impl VolumeStore {
@@ -160,7 +168,7 @@ impl VolumeStore {
         first_files: Option<&FirstFiles>,
         cancellation: &CallCancellation,
     ) -> Result<(), VolumeError> {
-        let size = first_files.map_or(Ok(size), |files| files.volume_size(size)).map_err(VolumeError::NotSaved)?;
+        let size = first_files.map_or(Ok(size), |files| files.volume_size(size, self.room()?))?;
         let file = self.unfinished(size)?;
         volume::format(file.path()).map_err(failed_to("format a file in", &self.folder))?;
         first_files.map_or(Ok(()), |files| files.copy_into(file.path())).map_err(VolumeError::NotSaved)?;
@@ -177,5 +185,17 @@ impl VolumeStore {
         self.publish(&mut state);
         drop(state);
         sync_folder(&self.folder)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_for_saved_files_fits_them_and_the_disk() {
+        let size =
+            |files: u64, room: u64| size_for_files(Bytes(files << 20), Bytes(4 << 30), Bytes(room << 20)).0 >> 20;
+        assert_eq!([size(38, 10_000), size(3_000, 10_000), size(38, 800), size(38, 150)], [4_096, 6_032, 400, 108]);
     }
 }

@@ -1,7 +1,7 @@
 //! The stored layers of services that follow Docker. The leader decides when they are deleted.
 //!
-//! A file in `layers` is called `APP.DIGEST.REPLICA`, after the last replica that has used it. A replica takes over the
-//! latest file of its template that no live replica has, or else gets an empty one.
+//! A file in `layers` is called `APP.DIGEST.FIRST.LAST`, after the replicas that have used it. A replica takes over the
+//! oldest file of its template that no live replica has, or else gets an empty one.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -28,6 +28,14 @@ pub(crate) struct ClaimedLayer {
     pub(crate) predecessor: Option<ReplicaId>,
 }
 
+#[derive(Clone, Copy)]
+struct LayerName {
+    layer: StoredLayer,
+    /// The replica for which the file was created.
+    first: ReplicaId,
+    holder: ReplicaId,
+}
+
 impl VolumeStore {
     /// Gives a replica its layer. Returns `None` for an app without stored layers. [`Self::release_layer`] must follow.
     pub(crate) fn claim_layer(
@@ -37,20 +45,21 @@ impl VolumeStore {
         spec: &AppSpec,
     ) -> Result<Option<ClaimedLayer>, VolumeError> {
         let Some(layer) = layer_of(app, spec)? else { return Ok(None) };
-        let file = self.layer_path(layer, replica);
         let mut state = self.state();
-        let holders = self.layer_files()?.into_iter().filter(|(one, _)| *one == layer).map(|(_, holder)| holder);
-        let free = holders.filter(|holder| *holder == replica || !state.layer_users.contains_key(holder));
-        let holder = free.max_by_key(|holder| (*holder == replica, *holder));
-        let predecessor = holder.filter(|holder| *holder != replica);
-        if let Some(old) = predecessor.map(|holder| self.layer_path(layer, holder)) {
+        let names = self.layer_files()?.into_iter().filter(|name| name.layer == layer);
+        let free = names.filter(|name| name.holder == replica || !state.layer_users.contains_key(&name.holder));
+        let found = free.min_by_key(|name| (name.holder != replica, name.first));
+        let file = self.layer_path(LayerName { layer, first: found.map_or(replica, |old| old.first), holder: replica });
+        let taken = found.filter(|old| old.holder != replica);
+        if let Some(old) = taken.map(|old| self.layer_path(old)) {
             fs::rename(&old, &file).map_err(failed_to("rename", &old))?;
         }
+        let predecessor = taken.map(|old| old.holder);
         let claimed = ClaimedLayer { file, image: own_manifest(spec).to_owned(), predecessor };
         state.layer_users.insert(replica, claimed.clone());
         drop(state);
 
-        if holder.is_none() {
+        if found.is_none() {
             self.create_layer(&claimed.file, container_limits(spec).scratch_bytes)?;
             self.publish(&mut self.state());
         }
@@ -69,13 +78,13 @@ impl VolumeStore {
     /// Fails if a replica still uses one of the files.
     pub(crate) fn delete_layer(&self, layer: StoredLayer) -> Result<(), VolumeError> {
         let mut state = self.state();
-        let holders: Vec<_> = self.layer_files()?.into_iter().filter(|(one, _)| *one == layer).collect();
-        if let Some((_, user)) = holders.iter().find(|(_, holder)| state.layer_users.contains_key(holder)) {
-            return Err(VolumeError::InUse(*user));
+        let names: Vec<_> = self.layer_files()?.into_iter().filter(|name| name.layer == layer).collect();
+        if let Some(used) = names.iter().find(|name| state.layer_users.contains_key(&name.holder)) {
+            return Err(VolumeError::InUse(used.holder));
         }
         // The disk frees the blocks when a file is closed, which is slow and so happens after the mutex is released.
         let mut open = Vec::new();
-        for path in holders.into_iter().map(|(_, holder)| self.layer_path(layer, holder)) {
+        for path in names.into_iter().map(|name| self.layer_path(name)) {
             open.push(fs::File::open(&path).map_err(failed_to("open", &path))?);
             fs::remove_file(&path).map_err(failed_to("delete", &path))?;
         }
@@ -85,18 +94,18 @@ impl VolumeStore {
     }
 
     pub(super) fn stored_layers(&self) -> Result<Vec<StoredLayer>, VolumeError> {
-        Ok(BTreeSet::from_iter(self.layer_files()?.into_iter().map(|(layer, _)| layer)).into_iter().collect())
+        Ok(BTreeSet::from_iter(self.layer_files()?.into_iter().map(|name| name.layer)).into_iter().collect())
     }
 
     pub(super) fn layer_folder(&self) -> PathBuf {
         self.folder.with_file_name("layers")
     }
 
-    fn layer_path(&self, StoredLayer { app, digest }: StoredLayer, holder: ReplicaId) -> PathBuf {
-        self.layer_folder().join(format!("{}.{}.{holder}", app.0, hex::encode(digest.0)))
+    fn layer_path(&self, LayerName { layer, first, holder }: LayerName) -> PathBuf {
+        self.layer_folder().join(format!("{}.{}.{first}.{holder}", layer.app.0, hex::encode(layer.digest.0)))
     }
 
-    fn layer_files(&self) -> Result<Vec<(StoredLayer, ReplicaId)>, VolumeError> {
+    fn layer_files(&self) -> Result<Vec<LayerName>, VolumeError> {
         let folder = self.layer_folder();
         let entries = match fs::read_dir(&folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -125,8 +134,9 @@ fn layer_of(app: AppId, spec: &AppSpec) -> Result<Option<StoredLayer>, VolumeErr
     Ok(part.map(|part| StoredLayer { app, digest: part.digest() }))
 }
 
-fn parse_name(name: &str) -> Option<(StoredLayer, ReplicaId)> {
-    let [app, digest, holder] = name.split('.').collect::<Vec<_>>()[..] else { return None };
+fn parse_name(name: &str) -> Option<LayerName> {
+    let [app, digest, first, holder] = name.split('.').collect::<Vec<_>>()[..] else { return None };
     let digest = SpecDigest(hex::decode(digest).ok()?.try_into().ok()?);
-    Some((StoredLayer { app: AppId(app.parse().ok()?), digest }, holder.parse().ok()?))
+    let layer = StoredLayer { app: AppId(app.parse().ok()?), digest };
+    Some(LayerName { layer, first: first.parse().ok()?, holder: holder.parse().ok()? })
 }

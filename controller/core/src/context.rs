@@ -161,7 +161,7 @@ impl<'a> ClusterView<'a> {
 
     /// Returns a node's label as its agent reported it, or as given at the join before the first report.
     pub fn label(&self, node: NodeId, key: &str) -> Option<&'a str> {
-        if key == crate::plan::layers::NODE_WITH_FILES {
+        if key == crate::state::rejections::NODE_WITH_FILES {
             return self.model.nodes.get(&node).map(|node| node.name.as_str());
         }
         let status = self.state.node(node)?;

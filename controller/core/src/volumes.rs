@@ -4,6 +4,7 @@ use bellows_types::volume::{HeldVolume, StoppedFolder, VolumeFileState, VolumeUs
 use bellows_types::{AppId, AppSpec, Bytes, NodeId, VolumeGeneration};
 
 use crate::context::ClusterView;
+use crate::model::command::Refusal;
 use crate::model::volumes::{VolumeRecord, key_in_command, mounts_volume, restore_command, shares_volume, volume_keys};
 use crate::model::{App, split_key, with_tenant_flag};
 use crate::state::node::Liveness;
@@ -35,7 +36,9 @@ impl<'a> ClusterView<'a> {
     /// Returns the largest size that the volume's apps declare.
     pub fn wanted_size(&self, key: &str) -> Bytes {
         let name = split_key(key).1;
-        self.volume_users(key).flat_map(App::active_specs).map(|spec| spec.volume_size(name)).max().unwrap_or_default()
+        let newest = |app: &App| app.active_specs().map(|spec| spec.volume_size(name)).find(|size| *size > Bytes(0));
+        let of_removed = || self.model.unsaved_folders.get(key).map(|unsaved| unsaved.size);
+        self.volume_users(key).filter_map(newest).max().or_else(of_removed).unwrap_or_default()
     }
 
     /// Returns the file that the record names, if it is active.
@@ -104,26 +107,39 @@ impl<'a> ClusterView<'a> {
 
     /// Returns whether a volume on the node has yet to get the files of the app's replica.
     pub fn has_files_to_save(&self, app: AppId, node: NodeId) -> bool {
-        let mut keys = self.model.apps.get(&app).into_iter().flat_map(App::volume_keys);
+        let of_removed = self.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == app);
+        let declared = self.model.apps.get(&app).into_iter().flat_map(App::volume_keys);
+        let mut keys = declared.chain(of_removed.map(|(key, _)| key.clone()));
         keys.any(|key| self.model.volumes.get(&key).is_some_and(|record| record.is_in_replica() && record.node == node))
     }
 
     /// Returns whether a replica may still write the files that a volume is to get.
     pub fn may_write_files_of(&self, key: &str, record: &VolumeRecord) -> bool {
-        let may_write = |app: &App| {
-            self.replicas_of(app.id).any(|(_, replica)| replica.node == record.node)
-                || self.state.apps.get(&app.id).is_some_and(|status| !status.allowances.is_empty())
-        };
-        record.is_in_replica() && self.volume_users(key).filter(|app| app.run.is_none()).any(may_write)
+        self.files_for(key).is_some_and(|StoppedFolder { app, .. }| {
+            self.replicas_of(app).any(|(_, replica)| replica.node == record.node)
+                || self.state.apps.get(&app).is_some_and(|status| !status.allowances.is_empty())
+        })
     }
 
-    /// Returns the folder whose files a volume gets: that of its app's stopped replica.
+    /// Returns the folder whose files a volume has yet to get.
     pub fn files_for(&self, key: &str) -> Option<StoppedFolder> {
         self.model.volumes.get(key).filter(|record| record.is_in_replica())?;
-        self.volume_users(key).filter(|app| app.run.is_none()).find_map(|app| {
+        let of_user = |app: &App| {
             let mount = app.active_specs().flat_map(AppSpec::volumes).find(|mount| mount.name == split_key(key).1)?;
             Some(StoppedFolder { app: app.id, path: mount.path.clone() })
-        })
+        };
+        let of_removed = self.model.unsaved_folders.get(key).map(|unsaved| unsaved.folder.clone());
+        of_removed.or_else(|| self.volume_users(key).filter(|app| app.run.is_none()).find_map(of_user))
+    }
+
+    /// Refuses to save, move, replace or share a volume that has yet to get its files, unless those are lost.
+    pub fn require_saved_files(&self, key: &str) -> Result<(), Refusal> {
+        let Some(record) = self.files_for(key).and(self.model.volumes.get(key)) else { return Ok(()) };
+        let in_progress = || format!("volume {key} is getting the files of a stopped replica; retry in a moment");
+        match self.is_gone(record.node) {
+            true => Ok(()),
+            false => Err(Refusal::Conflict(self.volume_problem(key).unwrap_or_else(in_progress))),
+        }
     }
 
     /// Returns why no replica of this spec may start now, whichever node has room.
@@ -313,7 +329,8 @@ impl<'a> ClusterView<'a> {
             Some(format!("volume {key} is on {node}, which is lost; wait for it, or run {}", restore_command(key)))
         };
         let unsaved = || {
-            let app = self.volume_users(key).next().filter(|_| self.may_write_files_of(key, record))?;
+            let app =
+                self.model.apps.get(&self.files_for(key).filter(|_| self.may_write_files_of(key, record))?.app)?;
             let name = with_tenant_flag(&app.current.spec.tenant, &app.current.spec.name);
             Some(format!(
                 "volume {key} gets the files of the replica when that next stops. Until then they are in no backup, and \

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use bellows_core::model::SealedSecret;
 use bellows_core::model::secrets::SecretVersion;
-use bellows_core::model::volumes::{LastBackup, VolumeFile, VolumeRecord};
+use bellows_core::model::volumes::{LastBackup, UnsavedFolder, VolumeFile, VolumeRecord};
 use bellows_proto::log::{self as wire, StoredSecret, StoredVolume};
-use bellows_types::{Bytes, NodeId, Timestamp, VolumeGeneration, VolumeId};
+use bellows_types::volume::StoppedFolder;
+use bellows_types::{AppId, Bytes, NodeId, Timestamp, VolumeGeneration, VolumeId};
 
 type Secrets = BTreeMap<String, Vec<SecretVersion>>;
 
@@ -57,6 +58,16 @@ pub(crate) fn volume_from_log(stored: StoredVolume) -> (String, Option<VolumeRec
         awaits_replica: stored.awaits_replica,
     };
     (stored.key, (stored.node > 0).then_some(record))
+}
+
+pub(super) fn unsaved_to_log((key, unsaved): (&String, &UnsavedFolder)) -> (String, wire::UnsavedFolder) {
+    let UnsavedFolder { folder: StoppedFolder { app, path }, size } = unsaved.clone();
+    (key.clone(), wire::UnsavedFolder { app: app.0, path, size_bytes: size.0 })
+}
+
+pub(super) fn unsaved_from_log((key, stored): (String, wire::UnsavedFolder)) -> (String, UnsavedFolder) {
+    let folder = StoppedFolder { app: AppId(stored.app), path: stored.path };
+    (key, UnsavedFolder { folder, size: Bytes(stored.size_bytes) })
 }
 
 pub(super) fn volumes_to_log(volumes: &BTreeMap<String, VolumeRecord>) -> Vec<StoredVolume> {

@@ -26,7 +26,7 @@ use super::log::{
 use super::memory::{peak_from_log, peak_to_log};
 use super::mounts::{
     backup_from_log, backup_to_log, file_from_log, file_to_log, secrets_from_log, secrets_to_log, successors_from_log,
-    successors_to_log, volumes_from_log, volumes_to_log,
+    successors_to_log, unsaved_from_log, unsaved_to_log, volumes_from_log, volumes_to_log,
 };
 use super::node_ports::{ports_from_wire, ports_to_wire};
 use super::operations::{operation_from_log, operation_to_log};
@@ -55,6 +55,7 @@ pub(crate) fn model_to_log(model: &Model) -> wire::Snapshot {
         secrets: secrets_to_log(&model.secrets),
         last_secret_version: model.last_secret_version,
         volumes: volumes_to_log(&model.volumes),
+        unsaved_folders: model.unsaved_folders.iter().map(unsaved_to_log).collect(),
         last_backup: model.last_backup.as_ref().map(backup_to_log),
         successors: successors_to_log(&model.successors),
         ids_skipped_for: model.ids_skipped_for,
@@ -113,6 +114,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         secrets: secrets_from_log(snapshot.secrets),
         last_secret_version: snapshot.last_secret_version,
         volumes: volumes_from_log(snapshot.volumes),
+        unsaved_folders: snapshot.unsaved_folders.into_iter().map(unsaved_from_log).collect(),
         last_backup: snapshot.last_backup.map(backup_from_log),
         successors: successors_from_log(snapshot.successors),
         ids_skipped_for: snapshot.ids_skipped_for,

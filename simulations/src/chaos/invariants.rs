@@ -325,7 +325,8 @@ impl Simulation {
         };
         let others = seen.replicas.values().map(|slot| cluster.replicas.at(*slot));
         let declared = self.controllers[number].core.model().apps.get(&victim.app);
-        let rank = |one| retirement_rank(one, declared.is_some_and(|app| app.serving().spec.spread.is_some()));
+        let rank =
+            |one: &Replica| retirement_rank(one, declared.is_some_and(|app| app.serving().spec.spread.is_some()));
         // An eviction frees capacity on one node, and a ready replica outranks one that is not.
         let is_alike = |other: &Replica| {
             let was_awake =
@@ -334,8 +335,11 @@ impl Simulation {
         };
         let would_help =
             |other: &Replica| order.reason.code != "room" || (other.node == victim.node && is_alike(other));
-        let better =
-            others.filter(|other| in_rotation(other) && would_help(other)).find(|other| rank(other) < rank(victim));
+        // The oldest replica has the files of a service that follows Docker.
+        let has_files = declared.is_some_and(|app| app.serving().spec.template.like_docker.is_some());
+        let goes_by_age = has_files && order.reason.code != "room";
+        let is_better = |other: &Replica| if goes_by_age { other.id > victim.id } else { rank(other) < rank(victim) };
+        let better = others.filter(|other| in_rotation(other) && would_help(other)).find(|other| is_better(other));
         let better = better.map(|other| format!("{} ({:?})", other.id, other.observed));
         let (id, seen, reason) = (victim.id, victim.observed.clone(), order.reason.text.clone());
         self.invariants

@@ -57,7 +57,14 @@ pub(super) fn apply(
     let mut notices = Vec::new();
     let mut kept_files = Vec::new();
     let mut declarations = Vec::new();
-    for mut app in apps {
+    for app in apps {
+        let replaces_nothing = |plain: &AppRequest| {
+            let (mut plain, current) = (plain.clone(), ctx.view.model.app_named(&app.spec));
+            complete(ctx, &mut plain, &secrets).is_ok()
+                && current.is_some_and(|one| one.current.spec.runs_same(&plain.spec))
+        };
+        let plain = super::migrate::as_before_the_upgrade(&ctx.view, &app).filter(replaces_nothing);
+        let mut app = plain.unwrap_or(app);
         let (kept, first) = complete(ctx, &mut app, &secrets).map_err(|refusal| refusal.of_app(&app.spec, count))?;
         kept_files.extend(kept);
         notices.push(first);

@@ -28,6 +28,10 @@ pub(super) fn complete(
     if spec.job().is_some() {
         return Ok(None);
     }
+    // With a shared volume, the old replica would run until its successor is ready, which waits for the copy.
+    for (key, _) in volume_keys(spec).zip(spec.volumes()).filter(|(_, mount)| mount.shared) {
+        view.require_saved_files(&key)?;
+    }
     let current = view.model.app_named(spec).map(|app| &*app.current.spec);
     // They stay when a new image no longer has their `VOLUME`.
     let added_before = current.into_iter().flat_map(|current| {
@@ -54,7 +58,7 @@ pub(super) fn complete(
         let (mount, size) = volume_for(view.model, spec, &path, names);
         match added_before.iter().find(|(_, earlier)| earlier.path == path) {
             Some((current, earlier)) => spec.add_volume(
-                (*earlier).clone(),
+                VolumeMount { on_new_image: mount.on_new_image, ..(*earlier).clone() },
                 declared_size(names, &mount).unwrap_or(current.volume_size(&earlier.name)),
             ),
             None => spec.add_volume(mount, size),
@@ -65,7 +69,13 @@ pub(super) fn complete(
 
 /// Lets an earlier revision keep the volumes that were added since, as an `apply` of its file would.
 pub(super) fn keep_in_rollback(view: &ClusterView<'_>, spec: &mut AppSpec) -> Result<(), Refusal> {
-    if spec.most_replicas() > 1 { Ok(()) } else { complete(view, spec, &[], None).map(drop) }
+    let names = names_of_stored(spec);
+    if spec.most_replicas() > 1 { Ok(()) } else { complete(view, spec, &[], names.as_ref()).map(drop) }
+}
+
+/// A service of a project may be from a Compose file, whose volumes never stop a rollout.
+pub(super) fn names_of_stored(spec: &AppSpec) -> Option<ImageVolumeNames> {
+    spec.template.project.as_ref().map(|_| ImageVolumeNames { prefix: spec.name.clone(), ..Default::default() })
 }
 
 /// Returns the folders that the spec does not declare, without those that lie within others of them.
@@ -147,15 +157,16 @@ fn needs_choice(spec: &AppSpec, path: &str) -> Refusal {
         "image {} keeps data in {path}, so its file must say what that folder is before {} gets several replicas:\n  \
          data of one program, such as a database: keep one replica, and it has a volume\n  \
          files that each replica may lose: add `disposable: [{path}]`{place}, or a `tmpfs`\n  \
-         files that all replicas write at once, such as uploads: declare the folder in `volumes`",
+         files that all replicas write at once, such as uploads: move them to an object store, or see \
+         \"Sharing\" in docs/reference/data.md",
         spec.template.main.image, spec.name,
     ))
 }
 
 /// Returns the record that new volumes get the files of the app's replica, which has written them into its layer.
 fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> Result<Option<KeptFiles>, Refusal> {
-    let Some(app) = view.model.app_named(spec).filter(|app| app.wanted <= 1) else { return Ok(None) };
-    let unsaved = undeclared(&app.serving().spec, folders);
+    let Some(app) = view.model.app_named(spec) else { return Ok(None) };
+    let unsaved = undeclared(&as_running(view.model, &app.serving().spec), folders);
     let is_needed = |(key, mount): &(String, &VolumeMount)| {
         !view.model.volumes.contains_key(key)
             && !mount.shared
@@ -167,6 +178,13 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
     require_latest(view.model, &format!("keeping the files of {} in a volume", first.path))?;
     let volumes = needed.into_iter().map(|(key, _)| (key, node)).collect();
     Ok(Some(KeptFiles { app: app.id, generation: app.generation, revisions: BTreeMap::new(), volumes }))
+}
+
+/// Returns the spec without the declarations of folders whose files are in the replica's layer.
+fn as_running(model: &Model, spec: &AppSpec) -> AppSpec {
+    let mut running = AppSpec { disposable: Vec::new(), ..spec.clone() };
+    running.template.main.mounts.volumes.retain(|mount| !model.awaits_files(&spec.tenant, mount));
+    running
 }
 
 /// Returns the node of the app's oldest replica, or `None` if it has none.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bellows_types::{AppId, AppSpec, Generation, NodeId};
 
 use super::apps::declaration;
-use super::image_volumes::{node_with_files, undeclared, volume_for};
+use super::image_volumes::{names_of_stored, node_with_files, undeclared, volume_for};
 use super::nodes_for_volumes::VolumePlanner;
 use super::upgrade::require_latest;
 use super::{AdmittedAction, AdmittedRequest};
@@ -16,7 +16,7 @@ use crate::context::ClusterView;
 use crate::model::App;
 use crate::model::command::{Change, KeptFiles, Outcome, Refusal};
 use crate::model::volumes::volume_keys;
-use crate::request::ImageVolumeNames;
+use crate::request::{AppRequest, ImageFacts};
 
 pub(super) fn complete(
     view: &ClusterView<'_>,
@@ -45,11 +45,15 @@ pub(super) fn complete(
     Ok(Change::KeepFiles(KeptFiles { app: id, generation, revisions, volumes }).into())
 }
 
+/// Returns the request without the `VOLUME`s of its image, while a stored app cannot get volumes for them.
+pub(super) fn as_before_the_upgrade(view: &ClusterView<'_>, app: &AppRequest) -> Option<AppRequest> {
+    let is_stored = !view.model.group.stores_new_data() && view.model.app_named(&app.spec).is_some();
+    is_stored.then(|| AppRequest { image: ImageFacts { folders: Vec::new(), ..app.image.clone() }, ..app.clone() })
+}
+
 fn completed(view: &ClusterView<'_>, stored: &AppSpec, folders: &[String], is_single: bool) -> AppSpec {
     let mut spec = stored.clone();
-    // A service of a project may be from a Compose file, whose volumes never stop a rollout.
-    let names =
-        spec.template.project.as_ref().map(|_| ImageVolumeNames { prefix: spec.name.clone(), ..Default::default() });
+    let names = names_of_stored(stored);
     for path in undeclared(stored, folders) {
         if is_single && spec.most_replicas() <= 1 {
             let (mount, size) = volume_for(view.model, &spec, &path, names.as_ref());
@@ -64,13 +68,12 @@ fn completed(view: &ClusterView<'_>, stored: &AppSpec, folders: &[String], is_si
 /// On the node of a running replica, disk space is not checked: its files are there, and the space is needed only later.
 fn place_volumes(view: &ClusterView<'_>, app: &App, spec: &AppSpec) -> Result<BTreeMap<String, NodeId>, Refusal> {
     let new: Vec<String> = volume_keys(spec).skip(app.current.spec.volumes().len()).collect();
-    if new.is_empty() {
-        return Ok(BTreeMap::new());
+    if let Some(key) = new.iter().find(|key| view.model.volumes.contains_key(*key)) {
+        return Err(Refusal::Conflict(format!("volume {key} exists, so it cannot get the files of the replica")));
     }
-    for key in &new {
-        if view.model.volumes.contains_key(key) || view.state.volumes.active_files(key).next().is_some() {
-            return Err(Refusal::Conflict(format!("volume {key} exists, so it cannot get the files of the replica")));
-        }
+    // After the restore of an older backup, a node has the volume already. No replica starts until it is adopted.
+    if new.is_empty() || new.iter().any(|key| view.state.volumes.active_files(key).next().is_some()) {
+        return Ok(BTreeMap::new());
     }
     if let Some(node) = node_with_files(view, app)? {
         return Ok(new.into_iter().map(|key| (key, node)).collect());

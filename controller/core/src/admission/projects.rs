@@ -98,15 +98,20 @@ fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String> {
 pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
     let before = view.model.app_named(spec).into_iter().flat_map(|app| app.current.spec.volumes());
     let dropped = before.filter(|old| spec.volumes().iter().all(|new| new.name != old.name));
-    dropped
-        .map(|old| format!("{} no longer has the data of volume {}; the volume is kept", old.path, old.name))
-        .collect()
+    let notice = |old @ VolumeMount { path, name, .. }: &VolumeMount| match view.model.awaits_files(&spec.tenant, old) {
+        false => Some(format!("{path} no longer has the data of volume {name}; the volume is kept")),
+        true if spec.volumes().iter().any(|new| new.path == *path) => None,
+        true => Some(format!("the files in {path} end with the replica, and volume {name} stays empty")),
+    };
+    dropped.filter_map(notice).collect()
 }
 
 /// Returns a notice for each volume that gets a smaller size than it has.
 pub(super) fn unchanged_sizes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
     let Some(before) = view.model.app_named(spec).map(|app| &app.current.spec) else { return Vec::new() };
-    let is_lower = |mount: &&VolumeMount| before.volume_size(&mount.name) > spec.volume_size(&mount.name);
+    let is_lower = |mount: &&VolumeMount| {
+        before.volume_size(&mount.name) > spec.volume_size(&mount.name) && !view.model.awaits_files(&spec.tenant, mount)
+    };
     let lowered = spec.volumes().iter().filter(is_lower);
     lowered.map(|mount| format!("volume {} keeps its size, because a volume cannot shrink", mount.name)).collect()
 }

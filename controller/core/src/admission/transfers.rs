@@ -259,7 +259,6 @@ fn check_source(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Res
             format!("{problem}. If it is gone, run {}", restore_command(key))
         }
         Err(problem) => problem,
-        Ok(()) if view.may_write_files_of(key, record) => view.volume_problem(key).unwrap_or_default(),
         Ok(()) if !record.is_created() || view.recorded_file(key).is_none() => {
             let stuck = |error| {
                 format!(
@@ -279,6 +278,7 @@ fn check_source(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Res
 
 pub(super) fn check_replaceable(view: &ClusterView<'_>, key: &str) -> Result<(), Refusal> {
     view.model.require_unlocked(key)?;
+    view.require_saved_files(key)?;
     if view.model.incarnation > 1 && view.may_miss_replicas() {
         return Err(Refusal::Conflict(format!(
             "nodes that may have newer data of volume {key} have not reported yet; retry in a few seconds"

@@ -361,6 +361,9 @@ pub fn node_changed(ctx: &mut LeaderContext<'_>, node: NodeId) {
         if let NodeState::Draining { deadline } = state {
             let app = ctx.state.replicas.at(slot).app;
             ctx.plan_at(app, deadline);
+            if ctx.view().has_files_to_save(app, node) {
+                ctx.state.to_plan.insert(app);
+            }
         }
     }
     ctx.state.node_changed(node);

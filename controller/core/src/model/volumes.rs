@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use bellows_types::volume::VolumeLabel;
+use bellows_types::app::mounts::VolumeMount;
+use bellows_types::volume::{StoppedFolder, VolumeLabel};
 use bellows_types::{AppSpec, Bytes, Millis, NodeId, Timestamp, VolumeGeneration, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,13 @@ pub struct VolumeRecord {
     /// Its file is created when its app's replica has stopped, with that replica's files.
     #[serde(default)]
     pub awaits_replica: bool,
+}
+
+/// What a removed app has declared about a volume that has yet to get its files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnsavedFolder {
+    pub folder: StoppedFolder,
+    pub size: Bytes,
 }
 
 /// The last backup that had the cluster and all its volumes.
@@ -119,6 +127,10 @@ impl Model {
     /// Returns the replaced files of a volume that will expire.
     pub fn replaced_files<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a VolumeFile> {
         self.replaced.range(VolumeFile::first_of(key)..).map(|(file, _)| file).take_while(move |file| file.key == key)
+    }
+
+    pub fn awaits_files(&self, tenant: &str, mount: &VolumeMount) -> bool {
+        self.volumes.get(&object_key(tenant, &mount.name)).is_some_and(VolumeRecord::is_in_replica)
     }
 
     /// Returns whether the volume's node was removed.

@@ -126,7 +126,7 @@ pub fn placed_spec<'r>(view: &ClusterView<'_>, app: AppId, revision: &'r Revisio
     let (spec, resources) = (revision.spec.as_ref(), placed_resources(view, app, revision));
     let is_as_declared = resources == spec.resources();
     let sized = if is_as_declared { Cow::Borrowed(spec) } else { Cow::Owned(spec.clone().with_resources(resources)) };
-    crate::plan::layers::with_files(view, app, revision, sized)
+    super::layers::with_files(view, app, revision, sized)
 }
 
 /// Returns what is set aside for a start in the background whose need is not known: up to its limit, as far as the node has room.

@@ -3,6 +3,7 @@
 pub mod choose;
 pub mod classes;
 pub mod filters;
+pub mod layers;
 pub mod measured;
 pub mod rank;
 pub mod reason;

@@ -3,12 +3,13 @@
 use std::borrow::Cow;
 
 use bellows_types::Architecture;
-use bellows_types::{AppSpec, Resources};
+use bellows_types::{AppSpec, Bytes, Resources};
 
 use super::filters::out_of_service;
 use crate::capacity::ledger::{available_to, reserved_by};
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId};
+use crate::model::volumes::volume_keys;
 use crate::model::{App, Revision};
 use crate::state::rejections::Filter;
 
@@ -62,10 +63,23 @@ fn cannot_save_files(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Op
     if view.has_outdated_agent(node) {
         return Some("has an outdated agent, which would delete the replica's files. Upgrade it".to_owned());
     }
-    let no_room = || format!("has no space for a volume of {needed} with the replica's files. Free space there");
+    let no_room = || {
+        format!(
+            "has no space for a volume of {needed} with the replica's files. Free space there, or declare the volume with a smaller `size`"
+        )
+    };
     let unable =
         disk.problem.as_ref().map(|problem| format!("cannot create a volume for the replica's files: {problem}"));
-    unable.or_else(|| (disk.room < needed).then(no_room))
+    unable.or_else(|| (disk.room < needed + promised_to_others(view, node, spec)).then(no_room))
+}
+
+/// Returns the size of the volumes that the node is about to create for other replicas, which are stopping or have stopped.
+fn promised_to_others(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Bytes {
+    let own: Vec<String> = volume_keys(spec).collect();
+    let runs_on = |app| view.replicas_of(app).any(|(_, one)| one.node == node && one.retirement.is_none());
+    let others = view.model.volumes.iter().filter(|(key, record)| record.node == node && !own.contains(key));
+    let promised = others.filter(|(key, _)| view.files_for(key).is_some_and(|folder| !runs_on(folder.app)));
+    promised.fold(Bytes(0), |sum, (key, _)| sum + view.wanted_size(key))
 }
 
 /// Returns whether the old replica must go on serving, because the newest revision could not start in its place.

@@ -59,7 +59,8 @@ pub fn progress(view: &ClusterView<'_>, node: NodeId) -> Option<ShutdownProgress
         replica.ownership == OwnershipStatus::Orphan
             || view.model.apps.get(&replica.app).is_some_and(|declared| declared.has_volumes())
     };
-    let unsaved = view.model.volumes.values().filter(|volume| volume.node == node && volume.is_in_replica());
+    let unsaved =
+        view.model.volumes.iter().filter(|(key, volume)| volume.node == node && view.files_for(key).is_some());
     let mut progress = ShutdownProgress { replicas: unsaved.map(|_| 1).sum(), ..ShutdownProgress::default() };
     for replica in view.replicas_of_node(node).filter(|replica| !stays(replica)) {
         progress.replicas += 1;

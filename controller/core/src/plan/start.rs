@@ -12,6 +12,7 @@ use crate::model::Revision;
 use crate::placement::choose::choose;
 use crate::placement::classes::{ClassOf, take_class};
 use crate::placement::filters::{PlacementRequest, lacks_only_room};
+use crate::placement::layers::with_files;
 use crate::placement::measured::{
     UnusedMemoryFilter, follows_peak, is_measured, placed_resources, placed_spec, reservation_up_to,
     unmeasured_reservation,
@@ -54,8 +55,7 @@ pub fn start_replicas(ctx: &mut LeaderContext<'_>, app: AppId, count: u32, reaso
     if placed > 0 {
         return placed;
     }
-    let as_declared =
-        &*super::layers::with_files(&ctx.view(), app, revision, std::borrow::Cow::Borrowed(&revision.spec));
+    let as_declared = &*with_files(&ctx.view(), app, revision, std::borrow::Cow::Borrowed(&revision.spec));
     if reason != StartReason::Standby {
         placed = start_successor(ctx, StartBatch { spec: as_declared, count: 1, ..batch });
     }

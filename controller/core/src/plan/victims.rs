@@ -65,16 +65,24 @@ pub fn retirement_rank(view: &ClusterView<'_>, replica: &Replica) -> RetirementR
 /// Returns up to `count` replicas with this role, the best victim first.
 pub fn victims(view: &ClusterView<'_>, app: AppId, role: ReplicaRole, count: usize) -> Vec<ReplicaSlot> {
     let candidates = view.replicas_of(app).filter(|(_, replica)| replica.role == role && may_retire(replica));
-    first_victims(view, app, candidates.map(|(slot, replica)| (retirement_rank(view, replica), slot)).collect(), count)
+    // The oldest replica has the files of a service that follows Docker.
+    let has_files = view.model.apps.get(&app).is_some_and(|one| one.serving().spec.template.like_docker.is_some());
+    let rank = |replica| if has_files { newest_first(replica) } else { retirement_rank(view, replica) };
+    first_victims(view, app, candidates.map(|(slot, replica)| (rank(replica), slot)).collect(), count)
+}
+
+fn newest_first(replica: &Replica) -> RetirementRank {
+    RetirementRank { cost: RetirementCost::Busy(0), load_step: Reverse(0), id: Reverse(replica.id) }
 }
 
 /// As `victims`, among the ready replicas and regardless of what they do at the moment. The choice then changes only with the replicas.
 pub fn future_victims(view: &ClusterView<'_>, app: AppId, count: usize) -> Vec<ReplicaSlot> {
     let is_candidate = |one: &Replica| one.role == ReplicaRole::Current && one.observed.ready && may_retire(one);
-    let rank =
-        |one: &Replica| RetirementRank { cost: RetirementCost::Busy(0), load_step: Reverse(0), id: Reverse(one.id) };
-    let candidates: Vec<_> =
-        view.replicas_of(app).filter(|(_, one)| is_candidate(one)).map(|(slot, one)| (rank(one), slot)).collect();
+    let candidates: Vec<_> = view
+        .replicas_of(app)
+        .filter(|(_, one)| is_candidate(one))
+        .map(|(slot, one)| (newest_first(one), slot))
+        .collect();
     // At least one replica keeps its full share.
     let count = count.min(candidates.len().saturating_sub(1));
     first_victims(view, app, candidates, count)

@@ -8,6 +8,9 @@ use serde::Serialize;
 
 use crate::ids::NodeId;
 
+/// The label of the constraint behind [`Filter::NoFiles`]. Its value is the node's name. No app file can have this key.
+pub const NODE_WITH_FILES: &str = "node with files";
+
 /// Why a node cannot take a replica. The first that applies is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Filter {

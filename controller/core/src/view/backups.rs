@@ -26,7 +26,7 @@ impl ClusterView<'_> {
     /// These are the volumes of its apps, and of all apps that share a volume with those. Apps whose volumes are on several nodes
     /// do not run, so each node's part can be saved alone.
     pub(super) fn backup_group(&self, key: &str) -> Option<String> {
-        let node = self.model.volumes.get(key)?.node;
+        let node = self.model.volumes.get(key).filter(|record| record.is_created())?.node;
         if self.has_previous_agent(node) {
             return None;
         }
@@ -51,6 +51,7 @@ impl View<'_> {
             if let Some(problem) = self.cluster().and_then(|cluster| cluster.lost_data(key, record)) {
                 return Err(Refusal::Conflict(problem));
             }
+            self.cluster().map_or(Ok(()), |cluster| cluster.require_saved_files(key))?;
             nodes.insert(record.node);
             labels.push(record.label(key));
         }

@@ -17,7 +17,8 @@ pub struct VolumeRow {
     pub node: NodeId,
     /// The declared size until the file is created.
     pub size: Bytes,
-    pub is_created: bool,
+    /// Its file is created, or a replica has files for it.
+    pub has_data: bool,
     /// Its node was removed.
     pub is_stranded: bool,
     /// `None` while the node is not connected, and for agents without generations.
@@ -39,7 +40,7 @@ impl View<'_> {
             generation: record.generation,
             node: record.node,
             size: if record.is_created() { record.size } else { cluster.wanted_size(key) },
-            is_created: record.is_created(),
+            has_data: record.is_created() || cluster.files_for(key).is_some(),
             is_stranded: self.model().is_stranded(record),
             usage: cluster.recorded_file(key).filter(|_| cluster.is_connected(record.node)).and_then(|file| file.usage),
             apps: cluster

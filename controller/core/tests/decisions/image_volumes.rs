@@ -154,7 +154,9 @@ fn a_stored_app_gets_its_volume_from_its_replica_when_that_has_stopped() {
     let mut cluster = before_the_upgrade();
     deploy(&mut cluster, apply(app("wiki", 1).with_image("wiki:1")));
     deploy(&mut cluster, apply(app("wiki", 1)));
-    refuse(&mut cluster, with_folders(app("wiki", 1), &["/data"]), "finish the upgrade");
+    let unchanged = cluster.request(with_folders(app("wiki", 1), &["/data"]));
+    assert!(matches!(unchanged, Some(Outcome::App { changed: false, .. })), "{unchanged:?}");
+    refuse(&mut cluster, with_folders(app("wiki", 1).with_image("wiki:3"), &["/data"]), "finish the upgrade");
     let running = cluster.running(cluster.app("wiki"));
     let home = cluster.core.view().locate(running[0]).expect("it runs").1;
 
@@ -178,6 +180,46 @@ fn a_stored_app_gets_its_volume_from_its_replica_when_that_has_stopped() {
     assert_eq!(create_volume(&mut cluster), (home, Some(folder)));
     assert_eq!(cluster.running(cluster.app("wiki")).len(), 1);
     assert!(!cluster.agents[&home].replicas.contains_key(&running[0]));
+}
+
+#[test]
+fn a_volume_is_not_used_before_it_has_the_files_and_gets_them_from_a_removed_app() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(app("wiki", 1)));
+    complete(&mut cluster, "wiki");
+    let (id, key) = (cluster.app("wiki"), "default/wiki--data".to_owned());
+    let export = cluster.core.view().plan_export(&[key.clone()].into()).map(drop);
+    assert!(export.is_err_and(|why| why.to_string().contains("bellows restart wiki")));
+    assert!(cluster.core.view().volumes()[0].has_data, "a backup must not leave it out");
+    let restore = Request::RestoreVolume { key, node: None, size: Bytes(1 << 30), upload: 1 };
+    refuse(&mut cluster, restore, "bellows restart wiki");
+    let mut shared = stored(&cluster, "wiki");
+    shared.template.main.mounts.volumes[0].shared = true;
+    refuse(&mut cluster, apply(shared), "bellows restart wiki");
+
+    deploy(&mut cluster, Request::Remove { tenant: "default".to_owned(), name: "wiki".to_owned(), expected: None });
+    assert_eq!(create_volume(&mut cluster).1, Some(StoppedFolder { app: id, path: "/data".to_owned() }));
+    assert_eq!(cluster.core.model().unsaved_folders.len(), 0);
+}
+
+#[test]
+fn a_larger_stored_app_that_shrinks_to_one_replica_keeps_its_files() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(app("wiki", 2)));
+    complete(&mut cluster, "wiki");
+    deploy(&mut cluster, with_folders(app("wiki", 1), &["/data"]));
+    assert!(create_volume(&mut cluster).1.is_some());
+}
+
+#[test]
+fn a_volume_stops_rollouts_again_when_the_file_no_longer_declares_it() {
+    let mut cluster = cluster();
+    let mut declared = app("wiki", 1);
+    let mount = VolumeMount { name: "wiki--data".to_owned(), path: "/data".to_owned(), ..VolumeMount::default() };
+    declared.add_volume(mount, Bytes(1 << 30));
+    cluster.accept(with_folders(declared, &["/data"]));
+    cluster.accept(with_folders(app("wiki", 1), &["/data"]));
+    assert_eq!(stored(&cluster, "wiki").volumes()[0].on_new_image, OnNewImage::Stop);
 }
 
 #[test]
@@ -210,15 +252,27 @@ fn a_rollback_keeps_a_volume_that_a_later_image_has_brought() {
 
 #[test]
 fn a_replica_is_not_stopped_for_a_rollout_while_its_files_cannot_be_saved() {
-    let mut cluster = cluster();
-    deploy(&mut cluster, apply(app("wiki", 1)));
-    let running = cluster.running(cluster.app("wiki"));
-    cluster.agents.values_mut().for_each(|agent| agent.facts.volumes.room = Bytes(1 << 20));
+    let mut cluster = TestCluster::with_rules(Config::default(), Rules::default());
+    cluster.join("n1", resources(4_000, 4_096), Default::default());
+    cluster.agents.values_mut().for_each(|agent| agent.facts.volumes.room = Bytes(6 << 30));
     cluster.elect_leader();
     cluster.run(A_WHILE);
-    complete(&mut cluster, "wiki");
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    for name in ["blog", "wiki"] {
+        deploy(&mut cluster, apply(app(name, 1)));
+        complete(&mut cluster, name);
+    }
+    let running = cluster.running(cluster.app("wiki"));
+
+    // The disk has space for one of them.
+    cluster.accept(revise("blog", None));
     deploy(&mut cluster, revise("wiki", None));
-    assert_eq!(cluster.running(cluster.app("wiki")), running);
+    assert_eq!((cluster.running(cluster.app("blog")), cluster.running(cluster.app("wiki"))), (vec![], running));
+
+    let mut smaller = app("wiki", 1);
+    smaller.add_volume(stored(&cluster, "wiki").volumes()[0].clone(), Bytes(1 << 30));
+    deploy(&mut cluster, with_folders(smaller, &["/data"]));
+    assert_eq!(cluster.running(cluster.app("wiki")), []);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use bellows_core::input::{Input, Request};
 use bellows_core::model::command::NodeState;
 use bellows_core::rules::Rules;
 use bellows_core::task::Task;
+use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::feature_level::LATEST;
 use bellows_types::volume::StoredLayer;
 use bellows_types::{AppSpec, Millis, NodeId};
@@ -60,6 +61,22 @@ fn is_deleted(cluster: &TestCluster) -> bool {
 }
 
 #[test]
+fn the_first_replica_stays_when_the_service_shrinks() {
+    let (mut cluster, home) = cluster();
+    let first = cluster.running(cluster.app("blog"));
+    // Its node is the more loaded one.
+    let mut neighbour = app("neighbour", 3).with_resources(resources(1_000, 200));
+    let values = vec![cluster.core.model().node_name(home).to_string()];
+    neighbour.constraints = vec![Constraint { label: "name".to_owned(), operator: ConstraintOperator::In, values }];
+    deploy(&mut cluster, apply(neighbour));
+    for replicas in [2, 1] {
+        let (tenant, name) = ("default".to_owned(), "blog".to_owned());
+        deploy(&mut cluster, Request::Scale { tenant, name, replicas, expected: None });
+    }
+    assert_eq!(cluster.running(cluster.app("blog")), first);
+}
+
+#[test]
 fn a_restart_stops_the_replica_before_the_next_one_starts_on_its_node() {
     let (mut cluster, home) = cluster();
     cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(2_000));
@@ -84,8 +101,8 @@ fn a_stopped_service_waits_for_the_node_of_its_files_unless_that_is_cordoned() {
     let name = cluster.core.model().node_name(home).into_owned();
     deploy(&mut cluster, set_stopped(true));
     let mut filler = app("filler", 1).with_resources(resources(100, 1_000));
-    let (operator, values) = (bellows_types::app::ConstraintOperator::In, vec![name.clone()]);
-    filler.constraints.push(bellows_types::app::Constraint { label: "name".to_owned(), operator, values });
+    let (operator, values) = (ConstraintOperator::In, vec![name.clone()]);
+    filler.constraints.push(Constraint { label: "name".to_owned(), operator, values });
     deploy(&mut cluster, apply(AppSpec { priority: 1, ..filler }));
     cluster.elect_leader();
     deploy(&mut cluster, set_stopped(false));

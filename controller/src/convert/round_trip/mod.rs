@@ -428,7 +428,10 @@ proptest! {
 #[test]
 fn the_last_backup_and_successors_are_restored() {
     let backup = bellows_core::model::volumes::LastBackup { at: Timestamp(7), volumes: ["a/b".to_owned()].into() };
-    let with_backup = Model { last_backup: Some(backup), ..Model::default() };
+    let folder = volume::StoppedFolder { app: AppId(3), path: "/data".to_owned() };
+    let unsaved = bellows_core::model::volumes::UnsavedFolder { folder, size: Bytes(5) };
+    let with_backup =
+        Model { last_backup: Some(backup), unsaved_folders: [("a/c".to_owned(), unsaved)].into(), ..Model::default() };
     for model in [with_backup, Model { successors: [(NodeId(1), NodeId(2))].into(), ..Model::default() }] {
         let stored = model_to_log(&model);
         assert_eq!(model_from_log(stored).expect("just converted"), model);

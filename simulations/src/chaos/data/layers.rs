@@ -49,13 +49,13 @@ impl Simulation {
         reports.any(|one| one.id == replica && one.ready)
     }
 
-    /// As the live agent: a launch takes over the latest layer that no live replica has.
+    /// As the live agent: a launch takes over the oldest layer that no live replica has.
     pub(crate) fn claim_layer(&mut self, server: ServerIndex, replica: ReplicaId, app: AppId, spec: SpecDigest) {
         let Some(layer) = self.layer_of(app, spec) else { return };
         let is_free = |file: &LayerFile| file.holder == replica || !self.is_live(server, file.holder);
         let files = self.servers[server].disk.layers.iter().enumerate();
         let free = files.filter(|(_, file)| file.layer == layer && is_free(file));
-        let taken = free.max_by_key(|(_, file)| (file.holder == replica, file.holder)).map(|(at, _)| at);
+        let taken = free.min_by_key(|(at, file)| (file.holder != replica, *at)).map(|(at, _)| at);
         let files = &mut self.servers[server].disk.layers;
         match taken {
             Some(at) if std::mem::replace(&mut files[at].holder, replica) != replica => {

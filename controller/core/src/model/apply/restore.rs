@@ -85,7 +85,8 @@ impl Application<'_> {
         // Their staged files may have been committed since, so they must be kept.
         self.model.ended_operations.iter_mut().for_each(|ended| ended.committed |= ended.transfer().is_some());
         self.model.replaced.clear();
-        self.model.volumes.retain(|_, volume| volume.is_created());
+        // A replica that still runs has the files of a volume that awaits them.
+        self.model.volumes.retain(|_, volume| volume.is_created() || volume.awaits_replica);
     }
 
     pub(super) fn adopt(

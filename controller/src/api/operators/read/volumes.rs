@@ -58,7 +58,7 @@ impl Services {
             generation: row.generation.0,
             available_bytes: row.usage.map(|usage| usage.available.0),
             problem: row.problem.unwrap_or_default(),
-            uncreated: !row.is_created,
+            uncreated: !row.has_data,
             stranded: row.is_stranded,
             backup_group: row.backup_group.unwrap_or_default(),
         }

@@ -107,6 +107,13 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
         });
     };
     until_layers(1);
+
+    // The second replica has files of its own, and is the one that goes.
+    cli.json(&["scale", "shop-web", "2", "--wait"]);
+    cli.json(&["scale", "shop-web", "1", "--wait"]);
+    cli.json(&["restart", "shop-web", "--wait"]);
+    is_kept();
+
     cli.apply(&compose(998), &["--wait"]);
     until_prints(&cli, "shop-web", "cat /www/index.html; busybox test -e /settings || echo new", "busybox serves\nnew");
     until_layers(1);
@@ -149,9 +156,10 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
         .iter()
         .for_each(|name| fs::remove_file(project.path("conf").join(name)).expect("ours"));
     apply();
-    let expected = ".both.replaced-1:service added:new both:new created:service dropped-edited:service edited:service \
+    let expected = ".both.replaced-RANDOM:service added:new both:new created:service dropped-edited:service edited:service \
         link/file:new same:source sub/changed:new sub/created:service";
-    let list = "cd /conf; echo $(busybox grep -r . .both* * | busybox sort)";
+    let list =
+        "cd /conf; echo $(busybox grep -r . .both* * | busybox sed -E 's/-[0-9a-f]{16}:/-RANDOM:/' | busybox sort)";
     assert_eq!([shell(cli, "shop-web", list).trim(), shell(cli, "shop-reader", list).trim()], [expected; 2]);
     assert_eq!(outside.read_dir().expect("readable").count(), 0, "the service's link was followed");
     project.cluster.end();
