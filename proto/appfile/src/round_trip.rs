@@ -137,6 +137,7 @@ fn printed_files_keep_their_layout() {
 fn normalized(mut spec: AppSpec) -> AppSpec {
     spec.default_memory = false;
     spec.ports_without_protocol.clear();
+    spec.concurrency.take_if(|concurrency| *concurrency == Default::default());
     spec.disk_rates.take_if(|rates| *rates == DiskRates::default());
     spec.security.take_if(|security| *security == Confinement::default());
     spec.hold.take_if(|hold| *hold == bellows_types::app::HoldLimits::default().into());
