@@ -12,7 +12,8 @@ const VOLUME_OF_0_4: &[u8] = include_bytes!("../../released/f716d68/data/volume.
 const CLUSTER_OF_0_4: &[u8] = include_bytes!("../../released/f716d68/data/cluster.backup");
 
 /// Writes each number to one volume, and then to the next.
-const WRITER: &str = "[sh, -c, 'n=0; while :; do n=$((n+1)); echo $n >>/data/rows; echo $n >>/next/rows; done']";
+/// Its rows have eight bytes. A row that crosses a page could be read in part.
+const WRITER: &str = "[sh, -c, 'n=1000000; while :; do n=$((n+1)); echo $n >>/data/rows; echo $n >>/next/rows; done']";
 const COPIER: &str = "[sh, -c, 'while :; do busybox tail -n 1 /data/rows >>/next/rows; done']";
 
 fn read(path: impl AsRef<Path>) -> Vec<u8> {
