@@ -3,7 +3,7 @@
 //! A manifest in the volume lists what was written. An entry that the source has not changed since is left alone,
 //! whatever the containers did with it. Nothing that they wrote is deleted: if it is in the way, it is renamed.
 //!
-//! A web server may publish the whole folder, so the manifest and the renamed files have names that nobody can guess.
+//! A web server may publish the whole folder. The manifest and the renamed files therefore get random names.
 //!
 //! Containers may use the volume meanwhile, and this runs as the host's root. It therefore follows no link in the volume.
 
