@@ -45,6 +45,7 @@ struct FileReplacement {
 impl BackupTarget {
     /// Refuses a file that the backup must not replace, before any data is requested. Waits for the reader of a named pipe.
     pub async fn open(name: &Path, label: BackupLabel, passphrase: Option<&str>) -> Result<Self, Failure> {
+        let name = if name == Path::new("-") { Path::new("/dev/stdout") } else { name };
         let (name, passphrase) = (name.to_owned(), passphrase.map(str::to_owned));
         in_background(move || Self::open_now(name, label, passphrase)).await
     }

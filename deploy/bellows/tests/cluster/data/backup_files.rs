@@ -119,7 +119,8 @@ fn a_volume_is_written_to_pipes_and_takes_no_space_for_unused_blocks() {
         cli.json(&["volume", "backup", "data", &pipe]);
         reader.join().expect("it has read")
     });
-    for backup in [through_named_pipe, cli.run(&["volume", "backup", "data", "/dev/stdout"]).stdout] {
+    let printed = ["/dev/stdout", "-"].map(|name| cli.run(&["volume", "backup", "data", name]).stdout);
+    for backup in [through_named_pipe].into_iter().chain(printed) {
         // This format is written and read without passing the unused blocks through zstd.
         let (_, label_bytes) = bellows_types::backup::BackupLabel::parse(&backup).expect("it has a label");
         assert!(bellows_types::backup::SparseHeader::parse(&backup[label_bytes..]).is_some());
