@@ -15,7 +15,7 @@ pub struct SecretView {
 }
 
 impl From<Secret> for SecretView {
-    fn from(Secret { tenant, name, version, at_unix_ms, apps }: Secret) -> Self {
+    fn from(Secret { tenant, name, version, at_unix_ms, apps, .. }: Secret) -> Self {
         Self { secret: name, tenant, version, at_unix_ms, apps }
     }
 }

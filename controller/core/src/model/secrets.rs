@@ -138,6 +138,18 @@ impl Model {
         self.apps_of(split_key(key).0).filter(move |app| app.current.spec.secrets().any(is_behind))
     }
 
+    /// Returns the apps that serve with an older version until the rollout of another change succeeds.
+    pub fn apps_with_secret_in_rollout(&self, key: &str) -> impl Iterator<Item = &App> {
+        let newest = self.newest_secret(key).map_or(0, |newest| newest.version);
+        self.secret_users(key).filter(move |app| {
+            app.fallback().is_some_and(|good| {
+                let mut with_newest = *good.spec.clone();
+                with_newest.set_secret_version(split_key(key).1, newest);
+                !with_newest.runs_same(&good.spec) && !with_newest.runs_same(&app.current.spec)
+            })
+        })
+    }
+
     /// Adds a version, or removes the secret. Returns what happened.
     pub(super) fn set_secret(&mut self, key: &str, value: Option<SealedSecret>, at: Timestamp) -> String {
         let mut versions = self.secrets.remove(key).unwrap_or_default();

@@ -60,6 +60,12 @@ pub async fn run(command: SecretCommand, globals: &Globals) -> Result<(), Failur
             } else {
                 format!("; rolling out to {}", secret.apps.join(", "))
             };
+            for app in &secret.apps_in_rollout {
+                output::message!(
+                    "note: app {app} keeps the old value until its unfinished rollout succeeds. If that is failing, run \
+                     `bellows rollback {app}` and set the secret again"
+                );
+            }
             output::result(
                 globals,
                 &SecretView::from(secret.clone()),
@@ -86,7 +92,7 @@ async fn list(tenants: TenantFlags, connection: &mut Connection, globals: &Globa
         return output::json(&Vec::from_iter(secrets.into_iter().map(SecretView::from)));
     }
     let mut table = scope.table(&["SECRET", ">VERSION", "SET", "APPS"]);
-    for Secret { tenant, name, version, at_unix_ms, apps } in secrets {
+    for Secret { tenant, name, version, at_unix_ms, apps, .. } in secrets {
         table
             .row(scope.cells(&tenant, vec![name, version.to_string(), output::local_time(at_unix_ms), apps.join(",")]));
     }

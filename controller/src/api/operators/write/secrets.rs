@@ -129,7 +129,8 @@ pub(crate) fn describe(model: &Model, key: &str) -> Secret {
     let (version, at_unix_ms) = model.newest_secret(key).map_or((0, 0), |newest| (newest.version, newest.at.0));
     let ((tenant, name), apps) =
         (split_key(key), model.secret_users(key).map(|app| app.current.spec.name.clone()).collect());
-    Secret { tenant: tenant.to_owned(), name: name.to_owned(), version, at_unix_ms, apps }
+    let apps_in_rollout = model.apps_with_secret_in_rollout(key).map(|app| app.current.spec.name.clone()).collect();
+    Secret { tenant: tenant.to_owned(), name: name.to_owned(), version, at_unix_ms, apps, apps_in_rollout }
 }
 
 fn fits_a_variable(value: &[u8]) -> bool {
