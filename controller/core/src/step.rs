@@ -300,6 +300,10 @@ fn carry_out(ctx: &mut LeaderContext<'_>, token: Token, by: &str, key: String, a
             plan::replacements::restart(ctx, id, by);
             Outcome::Done
         }
+        AdmittedAction::NoteFolders(app, folders) => {
+            ctx.state.apps.entry(app).or_default().image_folders = folders;
+            Outcome::Done
+        }
         AdmittedAction::DeleteFile(node, label, state) => {
             ctx.state.volumes.delete(node, label, state);
             Outcome::Done

@@ -1,7 +1,7 @@
 //! Reads the `VOLUME`s of stored apps for the core, which gives these apps what `apply` gives them today.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bellows_core::Core;
 use bellows_core::input::{Request, Requester};
@@ -11,9 +11,9 @@ use tonic::Status;
 use crate::services::Services;
 use crate::status::accepted;
 
-/// Until it runs after an upgrade, a stop still deletes these files.
+/// A new leader protects these files only after its first pass.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// For apps that have failed, such as for lack of disk space.
+/// Between passes: for apps that have failed, such as for lack of disk space, and until the upgrade is complete.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 struct StoredService {
@@ -21,33 +21,39 @@ struct StoredService {
     generation: Generation,
     name: String,
     images: Vec<ManifestDigests>,
+    /// The `VOLUME`s that the core knows of.
+    noted: Vec<String>,
 }
 
 /// Returns when all apps are complete. At the latest feature level, admission completes each further one.
 pub(crate) async fn complete_stored_apps(services: Services) {
     let mut complete = BTreeSet::new();
     let mut reported = BTreeSet::new();
+    let mut folders = BTreeMap::new();
+    let mut last_pass: Option<(Instant, bool)> = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if !services.driver.leads() || !services.peers.group().stores_new_data() {
+        let is_upgraded = services.peers.group().stores_new_data();
+        let is_due = last_pass.is_none_or(|(at, was)| was != is_upgraded || at.elapsed() >= RETRY_INTERVAL);
+        if !services.driver.leads() || !is_due {
             continue;
         }
         // It fails if this controller has just lost its leadership.
         let Ok(stored) = services.driver.read(stored_services).await else { continue };
-        let mut folders = BTreeMap::new();
+        folders.retain(|_, read: &mut Option<Vec<String>>| read.is_some());
         for app in stored.iter().filter(|app| !complete.contains(&app.id)).collect::<Vec<_>>() {
-            match complete_app(&services, app, &mut folders).await {
-                Ok(()) => drop(complete.insert(app.id)),
+            match complete_app(&services, app, &mut folders, is_upgraded).await {
+                Ok(()) => complete.extend(is_upgraded.then_some(app.id)),
                 Err(status) if reported.insert((app.id, status.message().to_owned())) => {
                     tracing::warn!(app = app.name, cause = status.message(), "cannot add volumes for its image yet");
                 }
                 Err(_) => {}
             }
         }
-        if stored.iter().all(|app| complete.contains(&app.id)) {
+        if is_upgraded && stored.iter().all(|app| complete.contains(&app.id)) {
             return;
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        last_pass = Some((Instant::now(), is_upgraded));
     }
 }
 
@@ -61,6 +67,11 @@ fn stored_services(core: &Core) -> Vec<StoredService> {
             .active_specs()
             .map(|spec| spec.template.main.image_manifests.to_digests(&spec.template.main.image_digest))
             .collect(),
+        noted: core
+            .state()
+            .and_then(|state| state.apps.get(&app.id))
+            .map(|status| status.image_folders.clone())
+            .unwrap_or_default(),
     });
     stored.collect()
 }
@@ -70,6 +81,7 @@ async fn complete_app(
     services: &Services,
     app: &StoredService,
     known: &mut BTreeMap<ManifestDigests, Option<Vec<String>>>,
+    is_upgraded: bool,
 ) -> Result<(), Status> {
     let mut folders = BTreeSet::new();
     for image in &app.images {
@@ -78,7 +90,7 @@ async fn complete_app(
         }
         folders.extend(known[image].clone().ok_or_else(|| Status::not_found("no controller has the image's config"))?);
     }
-    if folders.is_empty() {
+    if folders.is_empty() || (!is_upgraded && folders.iter().eq(&app.noted)) {
         return Ok(());
     }
     let request =

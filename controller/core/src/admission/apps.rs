@@ -163,6 +163,9 @@ fn complete(
     super::upgrade::check_fields(ctx.view.model, spec)?;
     let notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
     *spec = with_defaults(&ctx.view, std::mem::take(spec), app.default_memory);
+    // The running revision gets the new volumes too. If they are the only change, its replica must still be replaced.
+    let mut completed = kept.iter().flat_map(|kept| kept.revisions.values());
+    spec.template.restarts += u32::from(completed.any(|earlier| earlier.spec.runs_same(spec)));
     check_fields(spec)?;
     replica_counts::check_shared_volume(spec)?;
     signals::check(&ctx.view, spec)?;

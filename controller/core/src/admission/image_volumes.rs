@@ -8,7 +8,7 @@ use bellows_types::{AppSpec, Bytes, NodeId};
 
 use super::upgrade::require_latest;
 use crate::context::ClusterView;
-use crate::model::command::{KeptFiles, Refusal};
+use crate::model::command::{AppDeclaration, KeptFiles, Refusal};
 use crate::model::volumes::{key_in_command, volume_keys};
 use crate::model::{App, Model, object_key};
 use crate::request::ImageVolumeNames;
@@ -174,10 +174,27 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
     };
     let needed: Vec<_> = volume_keys(spec).zip(spec.volumes()).filter(is_needed).collect();
     let Some((_, first)) = needed.first() else { return Ok(None) };
-    let Some(node) = node_with_files(view, app)? else { return Ok(None) };
+    let Some(node) = node_of_oldest_replica(view, app)? else { return Ok(None) };
     require_latest(view.model, &format!("keeping the files of {} in a volume", first.path))?;
+
+    // The last good revision runs again if the new one cannot start, and must find its files then.
+    let mut revisions = BTreeMap::new();
+    for revision in app.history().into_iter().filter(|one| one.spec.job().is_none() && one.spec.most_replicas() <= 1) {
+        let mut earlier = *revision.spec.clone();
+        for (_, mount) in &needed {
+            if !earlier.declares_folder(&mount.path) && earlier.volumes().iter().all(|one| one.name != mount.name) {
+                let mount = VolumeMount { on_new_image: OnNewImage::Keep, ..(*mount).clone() };
+                let size = spec.volume_size(&mount.name);
+                earlier.add_volume(mount, size);
+            }
+        }
+        if earlier != *revision.spec {
+            let digest = (view.rules.spec_digest)(&earlier);
+            revisions.insert(revision.number, AppDeclaration { spec: Box::new(earlier), digest, expected: None });
+        }
+    }
     let volumes = needed.into_iter().map(|(key, _)| (key, node)).collect();
-    Ok(Some(KeptFiles { app: app.id, generation: app.generation, revisions: BTreeMap::new(), volumes }))
+    Ok(Some(KeptFiles { app: app.id, generation: app.generation, revisions, volumes }))
 }
 
 /// Returns the spec without the declarations of folders whose files are in the replica's layer.
@@ -187,8 +204,8 @@ fn as_running(model: &Model, spec: &AppSpec) -> AppSpec {
     running
 }
 
-/// Returns the node of the app's oldest replica, or `None` if it has none.
-pub(super) fn node_with_files(view: &ClusterView<'_>, app: &App) -> Result<Option<NodeId>, Refusal> {
+/// Returns `None` if the app has no replica.
+pub(super) fn node_of_oldest_replica(view: &ClusterView<'_>, app: &App) -> Result<Option<NodeId>, Refusal> {
     let replicas = view.replicas_of(app.id).map(|(_, replica)| replica);
     let oldest = replicas.filter(|one| one.ownership.counts() && !view.is_gone(one.node)).min_by_key(|one| one.id);
     if oldest.is_none() && view.may_miss_replicas() {

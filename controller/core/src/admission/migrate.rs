@@ -5,18 +5,19 @@
 
 use std::collections::BTreeMap;
 
+use bellows_types::app::mounts::SecretMount;
 use bellows_types::{AppId, AppSpec, Generation, NodeId};
 
 use super::apps::declaration;
-use super::image_volumes::{names_of_stored, node_with_files, undeclared, volume_for};
+use super::image_volumes::{names_of_stored, node_of_oldest_replica, undeclared, volume_for};
 use super::nodes_for_volumes::VolumePlanner;
 use super::upgrade::require_latest;
 use super::{AdmittedAction, AdmittedRequest};
 use crate::context::ClusterView;
-use crate::model::App;
-use crate::model::command::{Change, KeptFiles, Outcome, Refusal};
+use crate::model::command::{Change, KeptFiles, NodeState, Outcome, OverrideRequest, Refusal};
 use crate::model::volumes::volume_keys;
-use crate::request::{AppRequest, ImageFacts};
+use crate::model::{App, split_key};
+use crate::request::{AppRequest, ImageFacts, Request};
 
 pub(super) fn complete(
     view: &ClusterView<'_>,
@@ -24,14 +25,16 @@ pub(super) fn complete(
     generation: Generation,
     folders: &[String],
 ) -> Result<AdmittedRequest, Refusal> {
-    require_latest(view.model, "a volume for a running app")?;
     let is_incomplete = |app: &&App| {
         app.run.is_none() && app.current.spec.job().is_none() && !undeclared(&app.current.spec, folders).is_empty()
     };
     let Some(app) = view.model.apps.get(&id).filter(is_incomplete) else {
         return Ok(AdmittedAction::Answer(Outcome::Done).into());
     };
-    let is_single = app.wanted <= 1 && app.active_specs().all(|spec| spec.most_replicas() <= 1);
+    if !view.model.group.stores_new_data() {
+        return Ok(AdmittedAction::NoteFolders(id, folders.to_vec()).into());
+    }
+    let is_single = is_single(app);
 
     let missing = undeclared(&app.current.spec, folders);
     let mut revisions = BTreeMap::new();
@@ -43,6 +46,46 @@ pub(super) fn complete(
     }
     let volumes = place_volumes(view, app, &completed(view, &app.current.spec, &missing, is_single))?;
     Ok(Change::KeepFiles(KeptFiles { app: id, generation, revisions, volumes }).into())
+}
+
+fn is_single(app: &App) -> bool {
+    app.wanted <= 1 && app.active_specs().all(|spec| spec.most_replicas() <= 1)
+}
+
+/// Refuses a request that stops a replica whose files no volume is to get yet.
+pub(super) fn check_stop(view: &ClusterView<'_>, request: &Request) -> Result<(), Refusal> {
+    for app in apps_stopped_by(view, request).into_iter().filter(|app| is_single(app)) {
+        let Some(status) = view.state.apps.get(&app.id).filter(|status| status.counts.alive() > 0) else { continue };
+        let Some(path) = undeclared(&app.current.spec, &status.image_folders).into_iter().next() else { continue };
+        let what = format!("this stops app {}, and keeping its files in {path}", app.current.spec.name);
+        require_latest(view.model, &what)?;
+        return Err(Refusal::Conflict(format!(
+            "{what} needs a volume that it has yet to get. Retry in a moment; if that fails, the leader's log says why"
+        )));
+    }
+    Ok(())
+}
+
+fn apps_stopped_by<'a>(view: &ClusterView<'a>, request: &Request) -> Vec<&'a App> {
+    let model = view.model;
+    match request {
+        Request::Revise { tenant, name, .. }
+        | Request::Scale { tenant, name, replicas: 0, .. }
+        | Request::OverrideScale(OverrideRequest { tenant, name, replicas_for: Some((0, _)), .. })
+        | Request::SetStopped { tenant, name, is_stopped: true } => model.find_app(tenant, name).into_iter().collect(),
+        Request::RestartReplica { id } => {
+            view.state.replicas.get(*id).and_then(|replica| model.apps.get(&replica.app)).into_iter().collect()
+        }
+        Request::SetSecret { key, value: Some(_), .. } => {
+            let restarts = |mount: &SecretMount| mount.name == split_key(key).1 && mount.signal.is_empty();
+            model.secret_users(key).filter(|app| app.current.spec.secrets().any(|(mount, _)| restarts(mount))).collect()
+        }
+        Request::SetNodeState { node, state: NodeState::Draining { .. } } | Request::DrainWithVolumes { node, .. } => {
+            let replicas = model.node_names.get(node).into_iter().flat_map(|node| view.replicas_of_node(*node));
+            replicas.filter_map(|replica| model.apps.get(&replica.app)).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Returns the request without the `VOLUME`s of its image, while a stored app cannot get volumes for them.
@@ -75,7 +118,7 @@ fn place_volumes(view: &ClusterView<'_>, app: &App, spec: &AppSpec) -> Result<BT
     if new.is_empty() || new.iter().any(|key| view.state.volumes.active_files(key).next().is_some()) {
         return Ok(BTreeMap::new());
     }
-    if let Some(node) = node_with_files(view, app)? {
+    if let Some(node) = node_of_oldest_replica(view, app)? {
         return Ok(new.into_iter().map(|key| (key, node)).collect());
     }
     let mut planner = VolumePlanner::new(*view, BTreeMap::new());

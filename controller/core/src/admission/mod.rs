@@ -29,7 +29,7 @@ pub mod upgrade;
 mod volume_groups;
 
 use bellows_types::volume::{VolumeFileState, VolumeLabel};
-use bellows_types::{AppSpec, NodeId, ReplicaId};
+use bellows_types::{AppId, AppSpec, NodeId, ReplicaId};
 
 use self::stranded_volumes::plan_stranded;
 use crate::autoscale::quota::memory_in_use;
@@ -78,6 +78,8 @@ pub enum AdmittedAction {
     KillReplica(ReplicaId),
     RestartReplica(ReplicaId),
     DeleteFile(NodeId, VolumeLabel, VolumeFileState),
+    /// The leader remembers the `VOLUME`s of a stored app, which the log cannot have yet.
+    NoteFolders(AppId, Vec<String>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,6 +115,7 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
     }
     permissions::check_replaced_data(ctx, &request)?;
     let (view, model) = (&ctx.view, ctx.view.model);
+    migrate::check_stop(view, &request)?;
     let node_named = |name: String| find_node(model, &name, ctx.key);
     let admission = match request {
         Request::Apply { apps, unfit_secrets, certificates, prune_except, extras } => {

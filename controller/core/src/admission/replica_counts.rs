@@ -28,10 +28,7 @@ pub(super) fn keep_scaled(view: &ClusterView<'_>, spec: &mut AppSpec) -> Result<
 /// This is no part of `AppSpec::validate`, because stored apps with such rules must still scale and roll back.
 pub(super) fn check_shared_volume(spec: &AppSpec) -> Result<(), Refusal> {
     let Some(volume) = spec.volumes().iter().find(|volume| volume.shared) else { return Ok(()) };
-    let most = match &spec.scale {
-        Scale::Fixed { replicas } => *replicas,
-        Scale::Auto(bounds) => bounds.highest_max(),
-    };
+    let most = spec.most_replicas();
     let field = if spec.spread.as_ref().is_some_and(|spread| most > spread.max_skew) {
         "spread"
     } else if spec.max_per_node.is_some_and(|limit| most > limit) {

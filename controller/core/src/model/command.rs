@@ -250,7 +250,7 @@ impl Change {
 pub struct KeptFiles {
     pub app: AppId,
     pub generation: Generation,
-    /// New specs for kept revisions. Empty if an `apply` follows that mounts the volumes.
+    /// New specs for kept revisions.
     #[serde(with = "crate::pairs")]
     pub revisions: BTreeMap<RevisionNumber, AppDeclaration>,
     /// The node of each volume.

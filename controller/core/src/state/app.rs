@@ -41,6 +41,8 @@ pub struct AppStatus {
     pub drain_deadline: Millis,
     /// See `succession::revision_that_stays`.
     pub keeps_old_ports: bool,
+    /// The `VOLUME`s of the image of an app that an earlier release has stored.
+    pub image_folders: Vec<String>,
     /// See `AppSpec::takes_jobs`.
     pub is_worker: bool,
     /// Its replicas when `drain_deadline` was lowered. A stopping one stays here until the leader has sent its agent the new stop order.

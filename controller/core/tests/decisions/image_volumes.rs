@@ -2,7 +2,7 @@
 
 use bellows_core::Config;
 use bellows_core::input::{ImageVolumeNames, Input, Request};
-use bellows_core::model::command::Outcome;
+use bellows_core::model::command::{NodeState, Outcome};
 use bellows_core::rules::Rules;
 use bellows_core::task::{Task, TaskResult};
 use bellows_core::view::settled::Settled;
@@ -183,6 +183,27 @@ fn a_stored_app_gets_its_volume_from_its_replica_when_that_has_stopped() {
 }
 
 #[test]
+fn no_command_stops_a_stored_app_before_it_can_get_its_volume() {
+    let mut cluster = before_the_upgrade();
+    for (name, replicas) in [("db", 1), ("web", 2)] {
+        deploy(&mut cluster, apply(app(name, replicas)));
+        complete(&mut cluster, name);
+    }
+    let id = cluster.running(cluster.app("db"))[0];
+    let node = cluster.core.view().node_name(cluster.core.view().locate(id).expect("it runs").1);
+    let drain = Request::SetNodeState { node, state: NodeState::Draining { deadline: cluster.core.now() } };
+    for request in [revise("db", None), scale("db", 0), Request::RestartReplica { id }, drain] {
+        refuse(&mut cluster, request, "its files in /data needs version 0.5");
+    }
+    cluster.accept(revise("web", None));
+
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    refuse(&mut cluster, revise("db", None), "Retry in a moment");
+    complete(&mut cluster, "db");
+    cluster.accept(revise("db", None));
+}
+
+#[test]
 fn a_volume_is_not_used_before_it_has_the_files_and_gets_them_from_a_removed_app() {
     let mut cluster = cluster();
     deploy(&mut cluster, apply(app("wiki", 1)));
@@ -243,6 +264,9 @@ fn a_rollback_keeps_a_volume_that_a_later_image_has_brought() {
     deploy(&mut cluster, with_folders(app("wiki", 1), &[]));
     let next = app("wiki", 1).with_template(|template| template.main.args = vec!["2".to_owned()]);
     deploy(&mut cluster, with_folders(next, &["/data"]));
+    // The leader returns to that revision by itself if the new one cannot start.
+    let fallback = cluster.core.model().apps[&cluster.app("wiki")].fallback().expect("the rollout waits");
+    assert_eq!(fallback.spec.volumes().len(), 1);
     create_volume(&mut cluster);
 
     deploy(&mut cluster, revise("wiki", Some(1)));
