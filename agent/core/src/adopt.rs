@@ -38,6 +38,16 @@ impl AgentCore {
         self.touched.extend(self.replicas.keys());
     }
 
+    /// Keeps held files until a leader acknowledges their replica's end, which it does when a volume has them.
+    pub(crate) fn adopt_files(&mut self, held: Vec<ReplicaId>) {
+        for id in held {
+            match self.replicas.get_mut(&id) {
+                Some(replica) => (replica.observed.keeps_files, replica.observed.has_served) = (true, true),
+                None => self.effects.push(Effect::DeleteFiles { replica: id }),
+            }
+        }
+    }
+
     /// Ends every replica, because no process outlives the server. This includes replicas that were only ordered: their leader has
     /// replaced them, or is about to learn what was lost and plans again.
     fn end_all_after_reboot(&mut self, now: Timestamp, previous_boot: &str) {

@@ -177,8 +177,9 @@ impl AgentCore {
     /// Returns the node's usage when the input was a heartbeat for a leader.
     fn apply(&mut self, now: Timestamp, input: Input) -> Option<NodeUsage> {
         match input {
-            Input::Adopted { records, found, last_contact, boot } => {
+            Input::Adopted { records, found, held, last_contact, boot } => {
                 self.adopt(now, records, found, boot);
+                self.adopt_files(held);
                 self.begin_disconnected(last_contact.min(now));
             }
             Input::Tick => {}

@@ -22,9 +22,9 @@ impl AgentCore {
     pub fn release_unused_images(&mut self) -> BTreeSet<String> {
         let allowed = self.demand.allowances.values().filter_map(|allowance| self.specs.get(&allowance.digest));
         let mut used: BTreeSet<String> = allowed.map(|spec| spec.image.clone()).collect();
-        used.extend(
-            self.replicas.values().filter(|replica| replica.is_live()).map(|replica| replica.spec.image.clone()),
-        );
+        // The files of a replica include those of its image.
+        let users = self.replicas.values().filter(|replica| replica.is_live() || replica.observed.keeps_files);
+        used.extend(users.map(|replica| replica.spec.image.clone()));
         self.images.retain(|image, state| *state == ImageState::Pulling || used.contains(image));
         used.extend(self.images.keys().cloned());
         used

@@ -20,6 +20,9 @@ pub enum Input {
         /// Oldest first; empty at the very first start.
         records: Vec<Record>,
         found: Vec<FoundAttempt>,
+        /// Ended replicas whose files have outlasted the previous agent.
+        #[serde(default)]
+        held: Vec<ReplicaId>,
         /// When this node last had a leader. It counts as disconnected from then on.
         last_contact: Timestamp,
         /// Boot id of the server. No process outlives a boot.

@@ -51,7 +51,13 @@ fn start(core: &mut AgentCore, index: usize, size: Size) {
 fn running(sizes: &[Size]) -> AgentCore {
     let capacity = Some(Resources { cpu: CpuMilli(1), memory: Bytes(NODE_MIB << 20) });
     let mut core = AgentCore::new(AgentCoreConfig { capacity, ..AgentCoreConfig::default() });
-    let adopted = Input::Adopted { records: vec![], found: vec![], last_contact: Timestamp(0), boot: String::new() };
+    let adopted = Input::Adopted {
+        records: vec![],
+        found: vec![],
+        held: vec![],
+        last_contact: Timestamp(0),
+        boot: String::new(),
+    };
     core.steps(Timestamp(0), [adopted, Input::Greeting { leadership: FENCE.into(), session: SESSION }]);
     sizes.iter().enumerate().for_each(|(index, size)| start(&mut core, index, *size));
     core

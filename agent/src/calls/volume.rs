@@ -1,4 +1,4 @@
-//! Answers calls about volumes. Each runs in a blocking thread, which ends soon after its call is cancelled.
+//! Answers calls about volumes and stored layers. Each runs in a blocking thread, which ends soon after its call is cancelled.
 
 use std::cell::Cell;
 use std::io::{self, BufWriter, Cursor, Read, Write};
@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bellows_agent_core::Bytes;
 use bellows_proto::node::call_reply::Body;
-use bellows_proto::node::{StoredLayer, VolumeCall, VolumeOperation, VolumeSize};
+use bellows_proto::node::{self as wire, VolumeCall, VolumeOperation, VolumeSize};
 use bellows_proto::types::{Input, input::Part};
 use bellows_registry::blocking;
-use bellows_types::volume::{HeldVolume, StoppedFolder, VolumeAction, VolumeLabel};
+use bellows_types::error_chain;
+use bellows_types::volume::{HeldLayer, HeldVolume, StoppedFolder, VolumeAction, VolumeLabel};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
 
@@ -30,34 +31,39 @@ impl CallServer {
             Some(folder) => self.first_files(folder.into()).await?,
             None => None,
         };
-        let (replies, inputs) = caller.split();
+        let (store, (replies, inputs)) = (self.mounts.volumes.clone(), caller.split());
+        let work = move |streams| VolumeWork { call, label, first_files, streams }.run(&store);
+        let Some(file) = self.with_streams((replies.clone(), inputs), work).await? else { return Ok(()) };
+        let size = VolumeSize { size_bytes: file.size.0, used_bytes: file.usage.unwrap_or_default().used.0 };
+        Ok(replies.send(Body::Volume(size)).await?)
+    }
+
+    /// Runs work that blocks on the data of a call.
+    async fn with_streams<T: Send + 'static>(
+        &self,
+        (replies, inputs): (ReplySender, mpsc::Receiver<Input>),
+        work: impl FnOnce(CallStreams) -> Result<T, VolumeError> + Send + 'static,
+    ) -> Result<T, CallError> {
         let (chunks, mut outgoing) = mpsc::channel(1);
         let guard = CancelOnDrop(CallCancellation::default());
         let (runtime, events) = (Handle::current(), self.events.clone());
-        let work = VolumeWork {
+        let streams = CallStreams {
             input: CallReader { inputs, replies: replies.clone(), runtime: runtime.clone(), rest: Cursor::default() },
             output: CallWriter { chunks, runtime, events, frozen_volumes: Cell::new(0) },
             cancellation: guard.0.clone(),
-            first_files,
-            label,
-            call,
         };
-        let store = self.mounts.volumes.clone();
-        let replies = &replies;
         let forward = async move {
             while let Some(chunk) = outgoing.recv().await {
                 replies.send_data(Body::Data(chunk)).await?;
             }
             Ok::<(), CallerDisconnected>(())
         };
-        let (measured, forwarded) = tokio::join!(blocking(move || work.run(&store)), forward);
+        let (result, forwarded) = tokio::join!(blocking(move || work(streams)), forward);
         forwarded?;
-        let Some(file) = measured? else { return Ok(()) };
-        let size = VolumeSize { size_bytes: file.size.0, used_bytes: file.usage.unwrap_or_default().used.0 };
-        Ok(replies.send(Body::Volume(size)).await?)
+        Ok(result?)
     }
 
-    /// Returns `None` if the replica has no files there, or if they were lost with an earlier agent.
+    /// Returns `None` if the replica has no files there, or if they were lost in a reboot.
     async fn first_files(&self, StoppedFolder { app, path }: StoppedFolder) -> Result<Option<FirstFiles>, CallError> {
         let (reply, found) = tokio::sync::oneshot::channel();
         // Both fail only while the agent shuts down.
@@ -65,6 +71,10 @@ impl CallServer {
         let Some((replica, spec)) = found.await.map_err(|_| CallerDisconnected)? else { return Ok(None) };
         let mounts = self.mounts.clone();
         blocking(move || {
+            // The disk may be too full for this, and the copy can work all the same.
+            if let Err(error) = mounts.containers.hold_files(replica) {
+                tracing::warn!(%replica, error = error_chain(&error), "the replica's files will end with this agent");
+            }
             let root = mounts.containers.stopped_root(replica).map_err(io::Error::other);
             let folder = root.and_then(|root| root.map_or(Ok(None), |root| root.folder(path.as_ref())));
             let Some(folder) = folder.map_err(VolumeError::NotSaved)? else { return Ok(None) };
@@ -73,9 +83,26 @@ impl CallServer {
         .await
     }
 
-    pub(super) async fn delete_layer(&self, layer: StoredLayer) -> Result<(), CallError> {
+    pub(super) async fn delete_layer(&self, layer: wire::HeldLayer) -> Result<(), CallError> {
+        let mounts = self.mounts.clone();
+        Ok(blocking(move || mounts.delete_layer(layer.try_into()?)).await?)
+    }
+
+    pub(super) async fn send_layer(&self, layer: wire::HeldLayer, caller: Caller) -> Result<(), CallError> {
+        let mounts = self.mounts.clone();
+        let work = move |CallStreams { output, cancellation, .. }| {
+            let layer = HeldLayer::try_from(layer)?;
+            mounts.unmount_layer(layer)?;
+            mounts.volumes.send_layer(layer, output.writer(), &cancellation)
+        };
+        self.with_streams(caller.split(), work).await
+    }
+
+    pub(super) async fn receive_layer(&self, layer: wire::HeldLayer, caller: Caller) -> Result<(), CallError> {
         let store = self.mounts.volumes.clone();
-        Ok(blocking(move || store.delete_layer(layer.try_into()?)).await?)
+        let work =
+            move |CallStreams { input, cancellation, .. }| store.receive_layer(layer.try_into()?, input, &cancellation);
+        self.with_streams(caller.split(), work).await
     }
 }
 
@@ -88,27 +115,37 @@ impl Drop for CancelOnDrop {
     }
 }
 
-struct VolumeWork {
-    call: VolumeCall,
-    label: VolumeLabel,
-    first_files: Option<FirstFiles>,
+struct CallStreams {
     input: CallReader,
     output: CallWriter,
     cancellation: CallCancellation,
 }
 
+struct VolumeWork {
+    call: VolumeCall,
+    label: VolumeLabel,
+    first_files: Option<FirstFiles>,
+    streams: CallStreams,
+}
+
 impl VolumeWork {
     /// Returns the file whose size is the answer, for calls that have one.
     fn run(self, store: &VolumeStore) -> Result<Option<HeldVolume>, VolumeError> {
-        let (label, cancellation, size) = (&self.label, &self.cancellation, Bytes(self.call.size_bytes));
+        let (label, cancellation, size) = (&self.label, &self.streams.cancellation, Bytes(self.call.size_bytes));
         let unknown = VolumeError::UnknownOperation(self.call.operation);
         let Ok(operation) = VolumeOperation::try_from(self.call.operation) else { return Err(unknown) };
         match operation {
             VolumeOperation::Unspecified => return store.measure_one(&label.key, None).map(Some),
             VolumeOperation::Export => return self.export(store).map(|()| None),
-            VolumeOperation::Send => return store.send(label, self.output.writer(), cancellation).map(|()| None),
-            VolumeOperation::Receive => store.stage(label, size, (StreamFormat::Move, self.input), cancellation)?,
-            VolumeOperation::Stage => store.stage(label, size, (StreamFormat::Backup, self.input), cancellation)?,
+            VolumeOperation::Send => {
+                return store.send(label, self.streams.output.writer(), cancellation).map(|()| None);
+            }
+            VolumeOperation::Receive => {
+                store.stage(label, size, (StreamFormat::Move, self.streams.input), cancellation)?
+            }
+            VolumeOperation::Stage => {
+                store.stage(label, size, (StreamFormat::Backup, self.streams.input), cancellation)?
+            }
             _ => store.apply(
                 label,
                 VolumeAction::of_call(&self.call)?.ok_or(unknown)?,
@@ -126,7 +163,7 @@ impl VolumeWork {
         let calls = std::iter::once(&self.call).chain(&self.call.together_with);
         let labels: Vec<_> = calls.map(VolumeLabel::of_call).collect::<Result<_, _>>()?;
         let format = if self.call.sparse { StreamFormat::SparseBackup } else { StreamFormat::Backup };
-        store.export(&labels, format, &self.output, &self.cancellation)
+        store.export(&labels, format, &self.streams.output, &self.streams.cancellation)
     }
 }
 

@@ -128,10 +128,11 @@ impl Components {
         ingress: IngressStart,
         on_listening: oneshot::Sender<()>,
     ) -> Result<Agent, StartError> {
-        let StoredState { journal, specs, records, adopted, logged, image_store, volumes, capacity, boot } = stored;
+        let StoredState { journal, specs, records, adopted, logged, held, image_store, volumes, capacity, boot } =
+            stored;
         let leadership = watch::Sender::new(highest_leadership(&records));
         let found = self.adopt_all(adopted, &live_replicas(&records), &ingress.survivors.unready());
-        let first = Input::Adopted { records, found, last_contact: self.last_contact(&boot), boot: boot.clone() };
+        let first = Input::Adopted { records, found, held, last_contact: self.last_contact(&boot), boot: boot.clone() };
         let (events, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
         let (channel, controller) = watch::channel(None);
         let (refused, refused_changes) = watch::channel(None);
@@ -211,6 +212,7 @@ impl Components {
             images,
             containers: self.containers.clone(),
             running: Mutex::default(),
+            unstored: Mutex::default(),
         });
         self.spawn_until_closing(mounts.clone().update_secrets());
         mounts

@@ -26,6 +26,8 @@ pub(crate) struct StoredState {
     pub(crate) adopted: Vec<AdoptedContainer>,
     /// The same containers, for the logs of their apps.
     pub(crate) logged: Vec<LoggedAttempt>,
+    /// Ended replicas whose files the runtime holds.
+    pub(crate) held: Vec<ReplicaId>,
     pub(crate) image_store: NodeStore,
     pub(crate) volumes: Arc<VolumeStore>,
     pub(crate) capacity: Resources,
@@ -48,6 +50,7 @@ impl StoredState {
             (store.pins(dir.path()).map_err(store_error)?, store.folder() == dir.path().join("images"));
         let image_store = NodeStore { store, pins, is_private, max_age: config.image_max_age };
         let adopted = containers.adopt().map_err(runtime_error("adopt the containers of"))?;
+        let held = containers.held_replicas().map_err(runtime_error("find the kept files of"))?;
         let usage = containers.node_usage().map_err(runtime_error("measure this node with"))?;
         let capacity =
             Resources { cpu: CpuMilli(usage.capacity_cpu_milli), memory: Bytes(usage.capacity_memory_bytes) };
@@ -55,7 +58,7 @@ impl StoredState {
         let volumes = Arc::new(VolumeStore::open(dir.path().join("volumes")));
         let boot = boot.trim().to_owned();
         let mut stored =
-            Self { journal, specs, records, adopted, logged: Vec::new(), image_store, volumes, capacity, boot };
+            Self { journal, specs, records, adopted, logged: Vec::new(), held, image_store, volumes, capacity, boot };
         stored.logged = stored.logged_attempts(containers);
         stored.claim_volumes();
         stored.claim_layers();

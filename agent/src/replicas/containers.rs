@@ -30,6 +30,10 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn delete_files(&self, replica: ReplicaId);
     /// Returns the files of a replica's last attempt, if that has ended and they are not deleted.
     fn stopped_root(&self, replica: ReplicaId) -> Result<Option<StoppedRoot>, Error>;
+    /// Lets the files of a replica that has ended for good outlast this process, until `delete_files`.
+    fn hold_files(&self, replica: ReplicaId) -> Result<(), Error>;
+    /// Returns the replicas whose files are held.
+    fn held_replicas(&self) -> Result<Vec<ReplicaId>, Error>;
     /// Deletes the log and the record.
     fn forget(&self, id: &ContainerId) -> Result<(), Error>;
     /// Returns the containers of an earlier runtime.
@@ -131,6 +135,12 @@ impl ContainerRuntime for SharedRuntime {
     }
     fn stopped_root(&self, replica: ReplicaId) -> Result<Option<StoppedRoot>, Error> {
         self.with(|runtime| runtime.stopped_root(&replica.to_string()))
+    }
+    fn hold_files(&self, replica: ReplicaId) -> Result<(), Error> {
+        self.with(|runtime| runtime.hold_files(&replica.to_string()))
+    }
+    fn held_replicas(&self) -> Result<Vec<ReplicaId>, Error> {
+        Ok(self.with(Runtime::held_keys)?.iter().filter_map(|key| key.parse().ok()).collect())
     }
     fn forget(&self, id: &ContainerId) -> Result<(), Error> {
         self.with(|runtime| runtime.forget(id))

@@ -4,6 +4,7 @@ pub(crate) mod containers;
 pub(crate) mod exit_watcher;
 pub(crate) mod job_queue;
 pub(crate) mod launch;
+mod layers;
 pub(crate) mod log_attempts;
 pub(crate) mod logs;
 pub(crate) mod mounts;

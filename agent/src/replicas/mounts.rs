@@ -1,12 +1,12 @@
 //! Adds an app's files, secrets and volumes to its containers, and updates secrets while these run.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bellows_agent_core::ReplicaId;
 use bellows_agent_core::input::LaunchFailure;
-use bellows_agent_core::{AppId, ReplicaId};
 use bellows_image::Image;
 use bellows_proto::types::folder_entry::Content;
 use bellows_proto::types::{AppSpec, FileMount, FolderEntry, OnNewImage, SecretMount, VolumeMount};
@@ -23,7 +23,7 @@ use nix::sys::signal::Signal;
 use super::containers::{ContainerRuntime, container_id};
 use crate::images::Images;
 use crate::leader::secrets::SecretCache;
-use crate::volumes::VolumeStore;
+use crate::volumes::{ClaimedLayer, VolumeStore};
 use crate::wire::convert::own_manifest;
 
 /// Updates that failed are repeated at this interval.
@@ -38,6 +38,8 @@ pub(crate) struct ReplicaMounts {
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     /// Running attempts with mounts.
     pub(crate) running: Mutex<BTreeMap<ReplicaId, (u32, Arc<AppSpec>)>>,
+    /// Replicas of an earlier release whose files could not be copied into their stored layers yet.
+    pub(crate) unstored: Mutex<BTreeMap<ReplicaId, ClaimedLayer>>,
 }
 
 impl ReplicaMounts {
@@ -89,34 +91,6 @@ impl ReplicaMounts {
         // Folders come before what is mounted in them.
         spec.mounts.sort_by(|a, b| a.target.cmp(&b.target));
         Ok(mounted)
-    }
-
-    /// Returns the file of the replica's stored layer, if its app has one. Blocks.
-    pub(crate) fn claim_layer(
-        &self,
-        replica: ReplicaId,
-        app: AppId,
-        spec: &AppSpec,
-    ) -> Result<Option<PathBuf>, LaunchFailure> {
-        let claimed = self.volumes.claim_layer(replica, app, spec);
-        let claimed =
-            claimed.map_err(|error| LaunchFailure::Transient(format!("its files: {}", error_chain(&error))))?;
-        if let Some(predecessor) = claimed.as_ref().and_then(|layer| layer.predecessor) {
-            self.containers.delete_files(predecessor);
-        }
-        Ok(claimed.map(|layer| layer.file))
-    }
-
-    /// Copies the files of an ended attempt into its stored layer, if it has run without that. Blocks.
-    ///
-    /// Such a container was started by an earlier release.
-    pub(crate) fn store_temporary_layer(&self, replica: ReplicaId) -> Result<(), Box<dyn std::error::Error>> {
-        let Some(layer) = self.volumes.layer_of_replica(replica) else { return Ok(()) };
-        if OpenVolume::if_mounted(&layer.file)?.is_some() {
-            return Ok(());
-        }
-        let Some(root) = self.containers.stopped_root(replica)? else { return Ok(()) };
-        Ok(root.save_as_layer(&self.images.ready(&layer.image)?.root, &layer.file)?)
     }
 
     /// Adds the secrets that are variables. Blocks.

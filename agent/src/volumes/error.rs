@@ -48,8 +48,10 @@ pub(crate) enum VolumeError {
     TooSmall(Bytes),
     #[error("cannot unpack the files ({0}); nothing was changed")]
     NotFilled(io::Error),
-    #[error("cannot copy the files of the stopped replica, which are kept while the agent runs")]
+    #[error("cannot copy the files of the stopped replica, which are kept until the node reboots")]
     NotSaved(#[source] io::Error),
+    #[error("cannot store the files of the stopped replica, which are kept while the agent runs")]
+    NotStored(#[source] io::Error),
     #[error("the data from the other node is incomplete or damaged ({0}); nothing was changed")]
     DamagedTransfer(io::Error),
     #[error("its file system has errors, and cannot be checked while it is mounted; stop all replicas that use it")]

@@ -3,37 +3,31 @@
 //! A file in `layers` is called `APP.DIGEST.FIRST.LAST`, after the replicas that have used it. A replica takes over the
 //! oldest file of its template that no live replica has, or else gets an empty one.
 
-use std::collections::BTreeSet;
+use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::{fs, io};
 
-use bellows_agent_core::{AppId, ReplicaId, SpecDigest};
+use bellows_agent_core::{AppId, Bytes, ReplicaId, SpecDigest};
 use bellows_proto::types::AppSpec;
-use bellows_runtime::volume;
-use bellows_types::volume::StoredLayer;
+use bellows_runtime::volume::{self, UnmountedVolume};
+use bellows_types::volume::{HeldLayer, StoredLayer};
 use tempfile::NamedTempFile;
 
 use super::error::failed_to;
-use super::{UNFINISHED, VolumeError, VolumeStore, sync_folder};
+use super::transfer::{copy_pieces, send_used_blocks};
+use super::{CallCancellation, StoreState, StreamFormat, UNFINISHED, VolumeError, VolumeStore, stream, sync_folder};
 use crate::replicas::launch::container_limits;
 use crate::wire::convert::own_manifest;
 
 /// A layer that a live replica has.
 #[derive(Clone, Debug)]
 pub(crate) struct ClaimedLayer {
+    pub(crate) app: AppId,
     pub(crate) file: PathBuf,
     /// The manifest digest of the replica's image.
     pub(crate) image: String,
     /// The replica that had it before, whose mounts may still exist.
     pub(crate) predecessor: Option<ReplicaId>,
-}
-
-#[derive(Clone, Copy)]
-struct LayerName {
-    layer: StoredLayer,
-    /// The replica for which the file was created.
-    first: ReplicaId,
-    holder: ReplicaId,
 }
 
 impl VolumeStore {
@@ -46,21 +40,25 @@ impl VolumeStore {
     ) -> Result<Option<ClaimedLayer>, VolumeError> {
         let Some(layer) = layer_of(app, spec)? else { return Ok(None) };
         let mut state = self.state();
-        let names = self.layer_files()?.into_iter().filter(|name| name.layer == layer);
-        let free = names.filter(|name| name.holder == replica || !state.layer_users.contains_key(&name.holder));
-        let found = free.min_by_key(|name| (name.holder != replica, name.first));
-        let file = self.layer_path(LayerName { layer, first: found.map_or(replica, |old| old.first), holder: replica });
-        let taken = found.filter(|old| old.holder != replica);
+        let is_free = |name: &HeldLayer| name.last == replica || !state.layer_users.contains_key(&name.last);
+        let free = self.stored_layers()?.into_iter().filter(|name| name.layer == layer && is_free(name));
+        let found = free.max_by_key(|name| (name.last == replica, name.precedence()));
+        let file = self.layer_path(HeldLayer { layer, first: found.map_or(replica, |old| old.first), last: replica });
+        let taken = found.filter(|old| old.last != replica);
         if let Some(old) = taken.map(|old| self.layer_path(old)) {
             fs::rename(&old, &file).map_err(failed_to("rename", &old))?;
         }
-        let predecessor = taken.map(|old| old.holder);
-        let claimed = ClaimedLayer { file, image: own_manifest(spec).to_owned(), predecessor };
+        let predecessor = taken.map(|old| old.last);
+        let claimed = ClaimedLayer { app, file, image: own_manifest(spec).to_owned(), predecessor };
         state.layer_users.insert(replica, claimed.clone());
         drop(state);
 
         if found.is_none() {
             self.create_layer(&claimed.file, container_limits(spec).scratch_bytes)?;
+        }
+        if found.is_none() || taken.is_some() {
+            // After a power failure, the old name would rank this file like a stale copy on another node.
+            sync_folder(&self.layer_folder())?;
             self.publish(&mut self.state());
         }
         Ok(Some(claimed))
@@ -75,53 +73,93 @@ impl VolumeStore {
         self.state().layer_users.remove(&replica);
     }
 
-    /// Fails if a replica still uses one of the files.
-    pub(crate) fn delete_layer(&self, layer: StoredLayer) -> Result<(), VolumeError> {
+    /// Does nothing if a later replica has taken the file over.
+    pub(crate) fn delete_layer(&self, name: HeldLayer) -> Result<(), VolumeError> {
         let mut state = self.state();
-        let names: Vec<_> = self.layer_files()?.into_iter().filter(|name| name.layer == layer).collect();
-        if let Some(used) = names.iter().find(|name| state.layer_users.contains_key(&name.holder)) {
-            return Err(VolumeError::InUse(used.holder));
-        }
+        let path = self.unused_layer(&state, name)?;
         // The disk frees the blocks when a file is closed, which is slow and so happens after the mutex is released.
-        let mut open = Vec::new();
-        for path in names.into_iter().map(|name| self.layer_path(name)) {
-            open.push(fs::File::open(&path).map_err(failed_to("open", &path))?);
-            fs::remove_file(&path).map_err(failed_to("delete", &path))?;
-        }
+        let _open = match fs::File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            opened => opened.map_err(failed_to("open", &path))?,
+        };
+        fs::remove_file(&path).map_err(failed_to("delete", &path))?;
         self.publish(&mut state);
         drop(state);
         Ok(())
     }
 
-    pub(super) fn stored_layers(&self) -> Result<Vec<StoredLayer>, VolumeError> {
-        Ok(BTreeSet::from_iter(self.layer_files()?.into_iter().map(|name| name.layer)).into_iter().collect())
+    /// Writes the used blocks of a file, after its last mount has gone.
+    pub(crate) fn send_layer(
+        &self,
+        name: HeldLayer,
+        output: impl Write,
+        cancellation: &CallCancellation,
+    ) -> Result<(), VolumeError> {
+        let path = &self.unused_layer(&self.state(), name)?;
+        send_used_blocks(&UnmountedVolume::lock(path).map_err(failed_to("read", path))?, path, output, cancellation)
+    }
+
+    /// Stores what another node sends, in place of earlier states of that file.
+    pub(crate) fn receive_layer(
+        &self,
+        name: HeldLayer,
+        input: impl Read,
+        cancellation: &CallCancellation,
+    ) -> Result<(), VolumeError> {
+        let mut reader = stream::reader(StreamFormat::Move, input).map_err(VolumeError::DamagedTransfer)?;
+        let file = self.unfinished_layer()?;
+        file.as_file().set_len(reader.size()).map_err(failed_to("write", file.path()))?;
+        // The file is sparse, so its space is not reserved.
+        let permit = |piece: &[u8]| cancellation.check().and_then(|()| self.require_room(Bytes(piece.len() as u64)));
+        copy_pieces(&mut *reader, &file, VolumeError::DamagedTransfer, permit)?;
+        UnmountedVolume::lock(file.path()).and_then(|layer| layer.check()).map_err(VolumeError::DamagedTransfer)?;
+        file.as_file().sync_all().map_err(failed_to("sync", file.path()))?;
+
+        cancellation.check()?;
+        let path = self.unused_layer(&self.state(), name)?;
+        file.persist(&path).map_err(|failure| failed_to("create", &path)(failure.error))?;
+        sync_folder(&self.layer_folder())?;
+        self.publish(&mut self.state());
+        let is_earlier = |other: &HeldLayer| other.first == name.first && other.last < name.last;
+        self.stored_layers()?.into_iter().filter(is_earlier).try_for_each(|other| self.delete_layer(other))
+    }
+
+    fn unused_layer(&self, state: &StoreState, name: HeldLayer) -> Result<PathBuf, VolumeError> {
+        if state.layer_users.contains_key(&name.last) {
+            return Err(VolumeError::InUse(name.last));
+        }
+        Ok(self.layer_path(name))
     }
 
     pub(super) fn layer_folder(&self) -> PathBuf {
         self.folder.with_file_name("layers")
     }
 
-    fn layer_path(&self, LayerName { layer, first, holder }: LayerName) -> PathBuf {
-        self.layer_folder().join(format!("{}.{}.{first}.{holder}", layer.app.0, hex::encode(layer.digest.0)))
+    fn layer_path(&self, HeldLayer { layer, first, last }: HeldLayer) -> PathBuf {
+        self.layer_folder().join(format!("{}.{}.{first}.{last}", layer.app.0, hex::encode(layer.digest.0)))
     }
 
-    fn layer_files(&self) -> Result<Vec<LayerName>, VolumeError> {
+    pub(super) fn stored_layers(&self) -> Result<Vec<HeldLayer>, VolumeError> {
         let folder = self.layer_folder();
         let entries = match fs::read_dir(&folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(failed_to("list", &folder))?,
         };
-        Ok(entries.iter().filter_map(|entry| parse_name(entry.file_name().to_str()?)).collect())
+        let mut names: Vec<_> = entries.iter().filter_map(|entry| parse_name(entry.file_name().to_str()?)).collect();
+        names.sort();
+        Ok(names)
     }
 
     fn create_layer(&self, path: &std::path::Path, size_bytes: u64) -> Result<(), VolumeError> {
+        let file = self.unfinished_layer()?;
+        volume::format_layer(file.as_file(), size_bytes).map_err(failed_to("format", file.path()))?;
+        file.persist(path).map(drop).map_err(|failure| failed_to("create", path)(failure.error))
+    }
+
+    fn unfinished_layer(&self) -> Result<NamedTempFile, VolumeError> {
         let folder = self.layer_folder();
         fs::create_dir_all(&folder).map_err(failed_to("create", &folder))?;
-        let file =
-            NamedTempFile::with_prefix_in(UNFINISHED, &folder).map_err(failed_to("create a file in", &folder))?;
-        volume::format_layer(file.as_file(), size_bytes).map_err(failed_to("format a file in", &folder))?;
-        file.persist(path).map_err(|failure| failed_to("create", path)(failure.error))?;
-        sync_folder(&folder)
+        NamedTempFile::with_prefix_in(UNFINISHED, &folder).map_err(failed_to("create a file in", &folder))
     }
 }
 
@@ -134,9 +172,9 @@ fn layer_of(app: AppId, spec: &AppSpec) -> Result<Option<StoredLayer>, VolumeErr
     Ok(part.map(|part| StoredLayer { app, digest: part.digest() }))
 }
 
-fn parse_name(name: &str) -> Option<LayerName> {
-    let [app, digest, first, holder] = name.split('.').collect::<Vec<_>>()[..] else { return None };
+fn parse_name(name: &str) -> Option<HeldLayer> {
+    let [app, digest, first, last] = name.split('.').collect::<Vec<_>>()[..] else { return None };
     let digest = SpecDigest(hex::decode(digest).ok()?.try_into().ok()?);
     let layer = StoredLayer { app: AppId(app.parse().ok()?), digest };
-    Some(LayerName { layer, first: first.parse().ok()?, holder: holder.parse().ok()? })
+    Some(HeldLayer { layer, first: first.parse().ok()?, last: last.parse().ok()? })
 }

@@ -50,6 +50,7 @@ use self::error::failed_to;
 pub(crate) use self::export::BackupOutput;
 pub(crate) use self::file_lock::CallCancellation;
 use self::file_lock::FileWork;
+pub(crate) use self::layers::ClaimedLayer;
 use self::report::FileMeasurement;
 pub(crate) use self::stream::StreamFormat;
 

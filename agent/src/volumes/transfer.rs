@@ -2,6 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 use bellows_agent_core::Bytes;
 use bellows_runtime::volume::{self, OpenVolume, UnmountedVolume};
@@ -11,7 +12,7 @@ use tempfile::NamedTempFile;
 use super::error::failed_to;
 use super::file_lock::FileWork;
 use super::repairs::has_errors;
-use super::stream::{self, UsedData};
+use super::stream::{self, PieceReader, UsedData};
 use super::{CallCancellation, StreamFormat, VolumeError, VolumeStore, length, sync_folder};
 
 impl VolumeStore {
@@ -30,11 +31,7 @@ impl VolumeStore {
             true => self.checked(path, UnmountedVolume::repair)?,
             false => UnmountedVolume::lock(path).map_err(failed_to("read", path))?,
         };
-        let ranges = &volume.used_ranges().map_err(failed_to("read", path))?;
-        let mut writer = stream::writer(StreamFormat::Move, length(path)?, output, cancellation)?;
-        UsedData { file: volume.file(), path, ranges, cancellation }
-            .for_each(|offset, piece| writer.write(offset, piece))?;
-        writer.finish()
+        send_used_blocks(&volume, path, output, cancellation)
     }
 
     /// Stores the input as a staged file, unless the generation exists.
@@ -84,10 +81,7 @@ impl VolumeStore {
         }
         let mut reader = stream::reader(format, beginning.chain(input)).map_err(damaged)?;
         let file = self.unfinished(least.max(Bytes(reader.size())))?;
-        while let Some((offset, piece)) = reader.next_piece().map_err(damaged)? {
-            cancellation.check()?;
-            file.as_file().write_all_at(piece, offset).map_err(failed)?;
-        }
+        copy_pieces(&mut *reader, &file, damaged, |_| cancellation.check())?;
         let volume = UnmountedVolume::lock(file.path()).map_err(failed)?;
         volume.check().map_err(|error| match error.kind() {
             io::ErrorKind::Unsupported => VolumeError::Refused(error.to_string()),
@@ -110,4 +104,31 @@ impl VolumeStore {
             Err(error) => Err(VolumeError::NotFilled(error)),
         }
     }
+}
+
+pub(super) fn send_used_blocks(
+    volume: &UnmountedVolume,
+    path: &Path,
+    output: impl Write,
+    cancellation: &CallCancellation,
+) -> Result<(), VolumeError> {
+    let ranges = &volume.used_ranges().map_err(failed_to("read", path))?;
+    let mut writer = stream::writer(StreamFormat::Move, length(path)?, output, cancellation)?;
+    UsedData { file: volume.file(), path, ranges, cancellation }
+        .for_each(|offset, piece| writer.write(offset, piece))?;
+    writer.finish()
+}
+
+/// Writes each piece that `permit` accepts. `damaged` describes an error of the reader.
+pub(super) fn copy_pieces(
+    reader: &mut dyn PieceReader,
+    file: &NamedTempFile,
+    damaged: fn(io::Error) -> VolumeError,
+    permit: impl Fn(&[u8]) -> Result<(), VolumeError>,
+) -> Result<(), VolumeError> {
+    while let Some((offset, piece)) = reader.next_piece().map_err(damaged)? {
+        permit(piece)?;
+        file.as_file().write_all_at(piece, offset).map_err(|error| failed_to("write", file.path())(error))?;
+    }
+    Ok(())
 }

@@ -91,7 +91,7 @@ impl Worker {
             Job::Stop { replica, attempt, spec } => self.stop(replica, attempt, spec.as_deref()),
             Job::Kill { replica, attempt } => self.kill(replica, attempt),
             Job::Reap { replica, attempt } => self.reap(replica, attempt),
-            Job::DeleteFiles(replica) => self.containers.delete_files(replica),
+            Job::DeleteFiles(replica) => self.mounts.delete_files(replica),
             Job::Forget { replica, attempt } => self.forget(replica, attempt),
             Job::Freeze { replica, attempt, request, reply } => self.freeze(replica, attempt, request, reply),
             Job::Sample { replica, attempt } => {
@@ -219,7 +219,7 @@ impl Worker {
             }
         };
         if let Err(error) = self.mounts.store_temporary_layer(replica) {
-            tracing::error!(container = %id, error = error_chain(&*error), "cannot keep the files of a container");
+            tracing::error!(container = %id, error = error_chain(&error), "cannot keep the files of a container");
         }
         self.attempts.exited(replica, attempt);
         match self.containers.layer_usage_at_exit(&id) {

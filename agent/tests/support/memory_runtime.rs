@@ -128,6 +128,12 @@ impl ContainerRuntime for MemoryRuntime {
     ) -> Result<Option<bellows_runtime::volume::StoppedRoot>, Error> {
         Ok(None)
     }
+    fn hold_files(&self, _: bellows_agent_core::ReplicaId) -> Result<(), Error> {
+        Ok(())
+    }
+    fn held_replicas(&self) -> Result<Vec<bellows_agent_core::ReplicaId>, Error> {
+        Ok(Vec::new())
+    }
     fn forget(&self, id: &ContainerId) -> Result<(), Error> {
         self.lock().remove(id).map(drop).ok_or_else(|| Error::NoSuchContainer(id.clone()))
     }

@@ -373,6 +373,7 @@ fn handle(ctx: &mut LeaderContext<'_>, input: Input) {
         }
         Input::TaskEnded { id, result } => {
             plan::volumes::task_ended(ctx, id, &result);
+            plan::layer_moves::task_ended(ctx, id, &result);
             certificates::task_ended(ctx, id, &result);
             pools::task_ended(ctx, id, &result);
             operations::task_ended(ctx, id, result);

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::pool::PoolSpec;
-use bellows_types::volume::{StoppedFolder, StoredLayer, VolumeAction, VolumeLabel};
+use bellows_types::volume::{HeldLayer, StoppedFolder, VolumeAction, VolumeLabel};
 use bellows_types::{Bytes, Fence, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +31,13 @@ pub enum Task {
     },
     DeleteLayer {
         node: NodeId,
-        layer: StoredLayer,
+        layer: HeldLayer,
+    },
+    /// Copies a stored layer that no replica uses.
+    CopyLayer {
+        from: NodeId,
+        to: NodeId,
+        layer: HeldLayer,
     },
     /// Stores data as a staged file of at least this size.
     Stage {

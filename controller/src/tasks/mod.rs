@@ -63,6 +63,7 @@ impl TaskRunner {
         let result = match task {
             Task::Volume { node, label, action, files_of } => self.change_file(node, &label, action, files_of).await,
             Task::DeleteLayer { node, layer } => self.delete_layer(node, layer).await,
+            Task::CopyLayer { from, to, layer } => self.copy_layer(id, (from, to), layer).await,
             Task::Stage { data, node, label, size } => self.stage(id, data, (node, &label), size).await,
             Task::Provider(pool, call) => self.providers.run(&pool, call).await,
             Task::DistributeKey => self.group.distribute_new_key().await.map(|()| TaskResult::Done),

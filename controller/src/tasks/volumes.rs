@@ -1,4 +1,4 @@
-//! Calls to agents about volume files. The data of a transfer passes through the leader.
+//! Calls to agents about volume files and stored layers. The data of a transfer passes through the leader.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use bellows_core::task::{StagedData, TaskId, TaskResult};
 use bellows_proto::node::{VolumeCall, VolumeOperation, VolumeSize};
 use bellows_proto::types::{End, Input, input::Part};
 use bellows_types::backup::SparseHeader;
-use bellows_types::volume::{StoppedFolder, StoredLayer, VolumeAction, VolumeLabel};
+use bellows_types::volume::{HeldLayer, StoppedFolder, VolumeAction, VolumeLabel};
 use bellows_types::{Bytes, NodeId};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
@@ -35,10 +35,20 @@ impl TaskRunner {
     }
 
     /// The core repeats it for as long as the node reports the layer.
-    pub(super) async fn delete_layer(&self, node: NodeId, layer: StoredLayer) -> Result<TaskResult, Status> {
+    pub(super) async fn delete_layer(&self, node: NodeId, layer: HeldLayer) -> Result<TaskResult, Status> {
         let deleted = size_of(self.calls.open(node, CallBody::DeleteLayer(layer.into()))?).await;
         let warn = |status: &Status| tracing::warn!(%node, cause = status.message(), "cannot delete a layer; retrying");
         deleted.inspect_err(warn).map(|_| TaskResult::Done)
+    }
+
+    pub(super) async fn copy_layer(
+        &self,
+        id: TaskId,
+        (from, to): (NodeId, NodeId),
+        layer: HeldLayer,
+    ) -> Result<TaskResult, Status> {
+        let data = data_of(self.calls.open(from, CallBody::SendLayer(layer.into()))?);
+        self.pipe(id, data, self.calls.open(to, CallBody::ReceiveLayer(layer.into()))?, |status| status).await
     }
 
     pub(super) async fn stage(
@@ -91,10 +101,20 @@ impl TaskRunner {
         call: VolumeCall,
     ) -> Result<TaskResult, Status> {
         let name = self.node_name(node).await?;
-        let call = self.open(node, call)?;
+        self.pipe(id, data, self.open(node, call)?, |status| on_node(&status, label, &name)).await
+    }
+
+    /// Sends the data as the input of a call. `describe` gets the error of that call.
+    async fn pipe(
+        &self,
+        id: TaskId,
+        data: DataStream,
+        call: OpenCall,
+        describe: impl FnOnce(Status) -> Status,
+    ) -> Result<TaskResult, Status> {
         let sending = self.send(id, data, call.input());
         tokio::select! {
-            size = size_of(call) => size.map(|_| TaskResult::Done).map_err(|status| on_node(&status, label, &name)),
+            size = size_of(call) => size.map(|_| TaskResult::Done).map_err(describe),
             Err(status) = sending => Err(status),
         }
     }

@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{AppId, SpecDigest, VolumeGeneration, VolumeId};
+use crate::ids::{AppId, ReplicaId, SpecDigest, VolumeGeneration, VolumeId};
 use crate::units::Bytes;
 
 /// Begins an upload with files for a volume, in place of a backup. One zstd frame with a tar archive follows.
@@ -81,7 +81,7 @@ pub struct VolumeReport {
     /// Why the node cannot create volumes.
     pub problem: Option<String>,
     #[serde(default)]
-    pub layers: Vec<StoredLayer>,
+    pub layers: Vec<HeldLayer>,
 }
 
 /// The writable layers that a node keeps for one template of a service that follows Docker.
@@ -90,6 +90,23 @@ pub struct StoredLayer {
     pub app: AppId,
     /// Of [`crate::AppSpec::layer_spec`].
     pub digest: SpecDigest,
+}
+
+/// One file of a [`StoredLayer`]. Files that are equal in these fields have the same content, unless a replica uses one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HeldLayer {
+    pub layer: StoredLayer,
+    /// The replica for which it was created.
+    pub first: ReplicaId,
+    /// The replica that has used it last.
+    pub last: ReplicaId,
+}
+
+impl HeldLayer {
+    /// The next replica gets the file with the highest precedence: the newest state of the oldest one.
+    pub fn precedence(&self) -> impl Ord + use<> {
+        (std::cmp::Reverse(self.first), self.last)
+    }
 }
 
 /// A folder of an app's replica that has stopped. Its agent keeps the files until the leader acknowledges that stop.
@@ -125,12 +142,13 @@ mod wire {
     use proto::VolumeOperation;
 
     use super::{
-        HeldVolume, StoppedFolder, StoredLayer, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport, VolumeUsage,
+        HeldLayer, HeldVolume, StoppedFolder, StoredLayer, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport,
+        VolumeUsage,
     };
     use crate::app::bounds::is_name;
     use crate::ids::{AppId, SpecDigest, VolumeGeneration, VolumeId};
     use crate::units::Bytes;
-    use crate::wire::{InvalidField, convert_all, truncated};
+    use crate::wire::{InvalidField, convert_all, convert_required, truncated};
 
     fn label(tenant: &str, name: &str, id: u64, generation: u64) -> Result<VolumeLabel, InvalidField> {
         if !is_name(tenant) || !is_name(name) {
@@ -274,17 +292,27 @@ mod wire {
         }
     }
 
-    impl From<StoredLayer> for proto::StoredLayer {
-        fn from(layer: StoredLayer) -> Self {
-            Self { app: layer.app.0, digest: layer.digest.0.to_vec() }
+    impl From<HeldLayer> for proto::HeldLayer {
+        fn from(HeldLayer { layer, first, last }: HeldLayer) -> Self {
+            Self {
+                app: layer.app.0,
+                digest: layer.digest.0.to_vec(),
+                first: Some(first.into()),
+                last: Some(last.into()),
+            }
         }
     }
 
-    impl TryFrom<proto::StoredLayer> for StoredLayer {
+    impl TryFrom<proto::HeldLayer> for HeldLayer {
         type Error = InvalidField;
 
-        fn try_from(layer: proto::StoredLayer) -> Result<Self, InvalidField> {
-            Ok(Self { app: AppId(layer.app), digest: SpecDigest::from_wire("digest", &layer.digest)? })
+        fn try_from(file: proto::HeldLayer) -> Result<Self, InvalidField> {
+            let layer = StoredLayer { app: AppId(file.app), digest: SpecDigest::from_wire("digest", &file.digest)? };
+            Ok(Self {
+                layer,
+                first: convert_required("first", file.first)?,
+                last: convert_required("last", file.last)?,
+            })
         }
     }
 

@@ -13,7 +13,7 @@ use super::cpu_pin::CpuPin;
 use super::process_identity;
 use crate::kernel::cgroup::{CgroupError, NodeCgroup};
 use crate::launch::wire::{self, LauncherReply, LauncherRequest, StepFailure};
-use crate::launch::{CPU_VARIABLE, DETACHED_LAYERS_VARIABLE, LAUNCHER_VARIABLE, LaunchPhase, LayerMode, SOCKET_FD};
+use crate::launch::{CPU_VARIABLE, DETACHED_LAYERS_VARIABLE, LaunchPhase, LayerMode, SOCKET_FD};
 
 #[derive(Debug, thiserror::Error)]
 pub enum LauncherError {
@@ -161,7 +161,7 @@ impl Launcher {
         let (ours, theirs) = pair().map_err(LauncherError::Socket)?;
         let inherited = theirs.as_raw_fd();
         let mut child = Command::new(&command.program);
-        child.args(&command.args).stdin(Stdio::null()).stdout(Stdio::null()).env(LAUNCHER_VARIABLE, "1");
+        child.args(&command.args).stdin(Stdio::null()).stdout(Stdio::null());
         child.env(CPU_VARIABLE, cpu.to_string());
         match layer_mode {
             LayerMode::Detached => child.env(DETACHED_LAYERS_VARIABLE, "1"),

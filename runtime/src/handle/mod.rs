@@ -10,6 +10,7 @@ mod deferred_unmount;
 mod error;
 mod exec;
 mod fd_reserve;
+mod held_files;
 mod image_mount_cache;
 mod launchers;
 mod log;
@@ -55,6 +56,7 @@ use rustix::net::AddressFamily;
 
 use self::container_table::ContainerTable;
 use self::fd_reserve::FdReserve;
+use self::held_files::HeldFiles;
 use self::launchers::Launchers;
 use self::slots::{SlotFactory, SlotPool};
 use crate::kernel::cgroup::NodeCgroup;
@@ -73,6 +75,7 @@ pub struct Runtime {
     slots: SlotPool,
     adopted: Mutex<Vec<AdoptedContainer>>,
     unmanaged: unmanaged::UnmanagedSlots,
+    held: HeldFiles,
     fd_reserve: FdReserve,
 }
 
@@ -107,7 +110,8 @@ impl Runtime {
         factory.networks.inherit_call_sockets(net::InheritedCallSockets::new());
         let slots = SlotPool::start(factory, config.pool, &adoption.used_slots)?;
         let adopted = Mutex::new(adoption.containers);
-        Ok(Self { config, containers, launchers, slots, adopted, unmanaged: adoption.unmanaged, fd_reserve })
+        let held = HeldFiles::new(&config.state, containers.boot());
+        Ok(Self { config, containers, launchers, slots, adopted, unmanaged: adoption.unmanaged, held, fd_reserve })
     }
 
     /// Waits until the pool is filled as [`RuntimeConfig::pool`] says or cannot be, at most `limit`. Returns at once when containers run
@@ -383,13 +387,14 @@ impl Runtime {
         let killed = running.iter().map(|id| self.kill(id).or_else(ignore_ended)).fold(Ok(()), Result::and);
         let reaped = running.iter().map(|id| self.reap(id).map(drop)).fold(Ok(()), Result::and);
         let unmanaged_removed = adopt::remove_unmanaged(self.slots.factory(), &self.unmanaged);
+        let released = self.held_keys().map(|keys| keys.iter().for_each(|key| self.delete_files(key)));
         let Self { mut slots, launchers, .. } = self;
         drop(launchers);
         let slots_closed = slots.close();
         let cgroups_removed = slots.factory().cgroups.remove();
         let networks_closed = slots.factory().networks.close();
         let removed = slots_closed.and(cgroups_removed).map_err(Error::from).and(networks_closed.map_err(Error::from));
-        killed.and(reaped).and(unmanaged_removed).and(removed)
+        killed.and(reaped).and(unmanaged_removed).and(released).and(removed)
     }
 }
 

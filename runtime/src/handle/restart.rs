@@ -1,7 +1,7 @@
 //! Restarts in place: a new container gets the root file system of one that has ended.
 //!
 //! It also gets that container's slot, because the files belong to the slot's user ids and are charged to its cgroup.
-//! The caller names such a series of containers by a key. Only a stored layer outlasts the runtime.
+//! The caller names such a series of containers by a key. Only stored layers and held files outlast the runtime.
 
 use super::retained_mounts::RetainedMounts;
 use super::slots::Slot;
@@ -54,6 +54,21 @@ impl Runtime {
         if let Some((slot, tenant)) = self.slots.take_kept(key) {
             self.slots.release(slot, &tenant);
         }
+        if let Err(error) = self.held.release(key) {
+            tracing::error!(key, %error, "cannot end the process that holds the files of an ended container");
+        }
+    }
+
+    /// Lets the files under `key` outlast this process, for [`Self::stopped_root`] and until [`Self::delete_files`].
+    /// No container may start with them afterwards.
+    pub fn hold_files(&self, key: &str) -> Result<(), Error> {
+        let Some(root) = self.stopped_root(key)? else { return Ok(()) };
+        self.held.hold(key, &root, &self.config.launcher).map_err(files_error)
+    }
+
+    /// Returns the keys of [`Self::hold_files`], also those of an earlier runtime.
+    pub fn held_keys(&self) -> Result<Vec<String>, Error> {
+        self.held.keys().map_err(files_error)
     }
 
     /// Returns the files that are kept under `key`, if any. No container may start with them while the caller reads.
@@ -61,10 +76,10 @@ impl Runtime {
         let open = |slot: &mut Slot| {
             self.keep_only_root(slot)?;
             let Some(RetainedMounts::Root(root)) = &slot.mounts else { return Ok(None) };
-            let root = root.try_clone().map_err(|source| Error::Machine("the files of an ended container", source))?;
+            let root = root.try_clone().map_err(files_error)?;
             Ok(Some(StoppedRoot::new(root, slot.first_id)))
         };
-        self.slots.with_kept(key, open).unwrap_or(Ok(None))
+        self.slots.with_kept(key, open).unwrap_or_else(|| self.held.root(key).map_err(files_error))
     }
 
     fn restart_in(&self, mut slot: Slot, spec: &ContainerSpec) -> Result<RunningContainer, Box<FailedLaunch>> {
@@ -85,4 +100,8 @@ impl Runtime {
             self.fd_reserve.with_free_fds(|| slot.mounts.iter_mut().try_for_each(RetainedMounts::keep_only_root));
         kept.map_err(|source| Error::Machine("the root file system of an ended container", source))
     }
+}
+
+fn files_error(source: std::io::Error) -> Error {
+    Error::Machine("the files of an ended container", source)
 }

@@ -47,8 +47,8 @@ pub(crate) use terminal::resize;
 /// The descriptor at which the launcher finds its socket.
 pub const SOCKET_FD: i32 = 3;
 
-/// Set in a launcher's environment, so that the program recognises its role before it reads its arguments.
-pub const LAUNCHER_VARIABLE: &str = "BELLOWS_LAUNCHER";
+/// Set in the environment of a launcher that only keeps its standard input open, until it is killed.
+pub(crate) const HOLDER_VARIABLE: &str = "BELLOWS_HOLDS_FILES_OF";
 
 /// Where cgroups are mounted.
 pub(crate) const CGROUP_ROOT: &str = "/sys/fs/cgroup";

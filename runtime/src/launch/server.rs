@@ -13,7 +13,17 @@ use super::wire::{self, EnterRequest, LaunchRequest, LauncherReply, LauncherRequ
 
 /// Runs a launcher and returns its exit code when the runtime's socket closes. Called by the hidden subcommand of `bellows`.
 pub fn launcher_main() -> i32 {
+    if std::env::var_os(super::HOLDER_VARIABLE).is_some() {
+        hold_standard_input();
+    }
     run(Protections::default())
+}
+
+fn hold_standard_input() -> ! {
+    close_from(super::SOCKET_FD);
+    loop {
+        std::thread::park();
+    }
 }
 
 pub fn run(protections: Protections) -> i32 {
@@ -29,7 +39,7 @@ pub fn run(protections: Protections) -> i32 {
 }
 
 fn serve(socket: BorrowedFd<'_>, protections: Protections) -> io::Result<()> {
-    close_all_but_the_socket();
+    close_from(super::SOCKET_FD + 1);
     let context = match LauncherContext::new(protections) {
         Ok(context) => context,
         Err((step, error)) => return reply_failure(socket, setup::failure(step, &error)),
@@ -105,7 +115,7 @@ fn enter(
 }
 
 /// Closes what the parent left open, so that it cannot leak into containers.
-fn close_all_but_the_socket() {
-    // SAFETY: the first call of this process, when nothing above the socket is in use.
-    unsafe { libc::syscall(libc::SYS_close_range, super::SOCKET_FD + 1, u32::MAX, 0) };
+fn close_from(first: i32) {
+    // SAFETY: the first call of this process, when none of these descriptors is in use.
+    unsafe { libc::syscall(libc::SYS_close_range, first, u32::MAX, 0) };
 }

@@ -19,9 +19,9 @@ const BYTES_PER_INODE: u64 = 16 << 10;
 /// The root file system of a container that has ended, without its other mounts.
 #[derive(Debug)]
 pub struct StoppedRoot {
-    root: OwnedFd,
+    pub(crate) root: OwnedFd,
     /// The host id of the container's root.
-    first_id: u32,
+    pub(crate) first_id: u32,
 }
 
 /// A folder of a [`StoppedRoot`] that is not empty.

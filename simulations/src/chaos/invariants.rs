@@ -281,7 +281,8 @@ impl Simulation {
             }
             OrderAction::Stop { only_if_idle, .. } => {
                 self.invariants.stops.insert(order.replica);
-                if !only_if_idle {
+                // `bellows kill` has no deadline.
+                if !only_if_idle && order.reason.code != "killed" {
                     self.check_stop_outright(number, order);
                 }
             }

@@ -123,7 +123,7 @@ impl SimulatedServer {
         }
     }
 
-    fn boot_id(&self) -> String {
+    pub(super) fn boot_id(&self) -> String {
         format!("boot-{}", self.boot)
     }
 
@@ -168,6 +168,7 @@ impl Simulation {
         if self.servers[index].agent.is_none() {
             self.lose_unheld_layers(index);
         }
+        let held = self.held_replicas(index);
         let server = &mut self.servers[index];
         if server.agent.is_some() || !server.on || server.removed || server.node.is_none() {
             return;
@@ -177,7 +178,7 @@ impl Simulation {
         let records = server.journal.clone();
         let found = server.runtime.found(|at| server.clock(at), |attempt| self.traffic.is_starting(attempt));
         let (heard, boot) = (server.clock(server.last_contact), server.boot_id());
-        let adopted = agent::Input::Adopted { records, found, last_contact: heard, boot };
+        let adopted = agent::Input::Adopted { records, found, held, last_contact: heard, boot };
         let effects = agent_core.step(server.clock(self.now), adopted);
         if server.journal.len() > JOURNAL_RECORDS {
             server.journal = agent_core.records();

@@ -63,7 +63,7 @@ impl SimulatedNode {
     pub fn new(now: Timestamp, id: NodeId, name: &str, facts: NodeFacts) -> Self {
         let mut core = AgentCore::new(AgentCoreConfig { capacity: Some(facts.capacity), ..AgentCoreConfig::default() });
         let (records, found, boot) = (Vec::new(), Vec::new(), name.to_owned());
-        core.step(now, agent::Input::Adopted { records, found, last_contact: now, boot });
+        core.step(now, agent::Input::Adopted { records, found, held: Vec::new(), last_contact: now, boot });
         Self {
             name: name.to_owned(),
             facts,

@@ -57,7 +57,12 @@ fn check_seeds(seeds: u64) {
 fn no_stop_loses_what_a_replica_has_written_into_its_layer() {
     let report = chaos::run(0..20, &ChaosOptions { workload: SimulatedWorkload::Files, ..ChaosOptions::default() });
     assert!(report.holds(), "{report}");
-    for what in ["volumes created from a stopped replica", "stored layers taken over", "stored layers deleted"] {
+    for what in [
+        "volumes created from a stopped replica",
+        "stored layers taken over",
+        "stored layers copied",
+        "stored layers deleted",
+    ] {
         assert!(report.counts.get(what).is_some_and(|count| *count >= 20), "{what}\n{report}");
     }
 }

@@ -90,7 +90,7 @@ impl Harness {
         self.core = AgentCore::new(AgentCoreConfig::default());
         (self.inputs, self.effects) = (Vec::new(), Vec::new());
         let (records, boot) = (self.journal.clone(), format!("boot-{}", self.boot));
-        self.step(Input::Adopted { records, found, last_contact: self.now, boot })
+        self.step(Input::Adopted { records, found, held: Vec::new(), last_contact: self.now, boot })
     }
 
     /// Lets one event happen. Returns the invariant that it violated.

@@ -164,6 +164,6 @@ impl Runner {
             }
         }
         self.core = AgentCore::new(self.config.clone());
-        Input::Adopted { records: self.journal.clone(), found, last_contact: self.now, boot }
+        Input::Adopted { records: self.journal.clone(), found, held: Vec::new(), last_contact: self.now, boot }
     }
 }

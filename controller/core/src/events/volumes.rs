@@ -15,6 +15,8 @@ pub fn reported(ctx: &mut LeaderContext<'_>, node: NodeId, report: Option<Volume
     for key in ctx.state.volumes.set_report(node, report) {
         changed(ctx, &key);
     }
+    let moves = ctx.state.volumes.layer_moves.iter();
+    ctx.state.to_plan.extend(moves.filter(|(_, moving)| moving.to == node).map(|(app, _)| *app));
 }
 
 /// A session has begun, so steps that waited for this node are possible.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bellows_types::capacity::{AppBooking, LATE_AFTER};
 use bellows_types::report::StandbyState;
-use bellows_types::{AppId, NodeId, Resources};
+use bellows_types::{AppId, NodeId, Resources, Timestamp};
 
 use crate::capacity::ledger::{NodeLedger, has_booked, is_leaving, is_pledged};
 use crate::capacity::ranks::{AppRanks, waiting_wakes};
@@ -50,9 +50,14 @@ pub fn keep_while_freed(ctx: &mut LeaderContext<'_>, app: AppId) {
         ctx.state.book(home, Booking::new(app, BookingPurpose::Replica, size, ctx.now));
     }
     let until = ctx.now + ctx.limits.rebalance_every + LATE_AFTER;
-    let ids: Vec<BookingId> = ctx.state.bookings.of_app(app).map(|(id, _)| id).collect();
-    ids.into_iter().for_each(|id| ctx.state.bookings.get_mut(id).into_iter().for_each(|one| one.kept_until = until));
+    keep_until(ctx, app, home, until);
     ctx.plan_at(app, until);
+}
+
+/// Sets the time until which an app's bookings on a node stay, whether or not it seems to need them.
+pub fn keep_until(ctx: &mut LeaderContext<'_>, app: AppId, node: NodeId, until: Timestamp) {
+    let ids: Vec<BookingId> = ctx.state.bookings.of_app(app).map(|(id, _)| id).filter(|id| id.node == node).collect();
+    ids.into_iter().for_each(|id| ctx.state.bookings.get_mut(id).into_iter().for_each(|one| one.kept_until = until));
 }
 
 /// Takes over the bookings that an agent has stored. They stay until this leader can know the demand for them.

@@ -12,6 +12,7 @@ pub mod eviction;
 pub mod failures;
 mod jobs;
 pub mod kill;
+pub mod layer_moves;
 pub mod layers;
 pub mod orders;
 pub mod prefetch;
@@ -114,6 +115,7 @@ fn planning_order(view: &ClusterView<'_>, app: AppId) -> (i32, Option<Reverse<u3
 fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId, most_starts: u32) {
     crate::routing::update_last_resorts(ctx, app);
     retire::stop_discarded(ctx, app);
+    layer_moves::advance(ctx, app);
     match ctx.model.apps.get(&app) {
         Some(declared) => {
             conditions::advance(ctx, declared);

@@ -1,4 +1,5 @@
 //! Keeps the images of apps that scale to zero on some nodes, so that the first request does not wait for a download.
+//! The node to which a service's files move gets the image too, which shortens the stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +57,7 @@ pub fn plan(ctx: &mut LeaderContext<'_>) {
 
 /// Returns the nodes that keep an app's image. Those that have it come first; the digest spreads different images over the others.
 pub fn nodes_for(view: &ClusterView<'_>, app: &App) -> BTreeSet<NodeId> {
-    let mut chosen = BTreeSet::new();
+    let mut chosen = BTreeSet::from_iter(view.state.volumes.layer_moves.get(&app.id).map(|moving| moving.to));
     if !app.current.spec.scales_to_zero() {
         return chosen;
     }

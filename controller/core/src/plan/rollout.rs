@@ -139,6 +139,9 @@ pub fn drain_progress(view: &ClusterView<'_>, node: NodeId, status: &NodeStatus)
     let staying = replicas().filter(stays).count();
     let waiting = replicas().count().saturating_sub(orphans + stopping + staying);
     let rest = match (replicas().count(), deadline > view.now) {
+        (all, _) if all == staying && view.state.volumes.layers_leaving(node) > 0 => {
+            return Some("draining: the files of services are being copied to other nodes".to_owned());
+        }
         (0, _) => return Some("drained: no replicas are left".to_owned()),
         (all, _) if all == staying && stopping > 0 => {
             return Some(

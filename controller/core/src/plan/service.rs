@@ -6,7 +6,7 @@ use super::replica_plan::{PlanInput, ReplicaPlan};
 use super::{
     allowances, canary, conditions, deferral, docker, drains, eviction, failures, rebalance, retire, rollback, rollout,
 };
-use super::{shutdown, standby, start, surplus, trial, workers};
+use super::{layer_moves, shutdown, standby, start, surplus, trial, workers};
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::App;
 use crate::placement::succession;
@@ -15,7 +15,8 @@ use crate::state::placement::StartReason;
 
 /// `most_starts` leaves the rest of the free capacity to other apps' claims.
 pub(super) fn plan(ctx: &mut LeaderContext<'_>, declared: &App, most_starts: u32) {
-    let features = Features::of(ctx.state.apps.entry(declared.id).or_default(), declared);
+    let is_moving = ctx.state.volumes.layer_moves.contains_key(&declared.id);
+    let features = Features::of(ctx.state.apps.entry(declared.id).or_default(), declared, is_moving);
     let is_frozen = follow_up(ctx, declared, features);
     let most_starts = if docker::record_exit(ctx, declared) { 0 } else { most_starts };
 
@@ -43,12 +44,13 @@ struct Features {
 }
 
 impl Features {
-    fn of(status: &AppStatus, declared: &App) -> Self {
+    fn of(status: &AppStatus, declared: &App, is_moving: bool) -> Self {
         let counts = status.counts;
         Self {
             is_elastic: status.scaling.is_some() || !status.allowances.is_empty() || !status.surplus.is_empty(),
             has_standby: !status.standby.replicas.is_empty() || declared.current.spec.standby().is_some(),
             is_changing: declared.fallback().is_some()
+                || is_moving
                 || declared.has_no_trial()
                 || declared.runs.waits
                 || counts.leaving() + counts.trial > 0
@@ -105,6 +107,8 @@ struct Observation {
     is_successor_blocked: bool,
     /// A node that has not reported yet may have newer data of its volume.
     waits_for_newer_data: bool,
+    /// See [`layer_moves::keeps_old_replica`].
+    waits_for_move: bool,
     /// A standby replica serves the app better than a cold start would, or no other replica may run.
     prefers_standby: bool,
     /// The only replica that the app may have waits for capacity to wake.
@@ -126,6 +130,7 @@ fn observe(ctx: &mut LeaderContext<'_>, declared: &App, features: Features) -> O
         are_starts_blocked: features.is_changing && conditions::blocks_starts(&view, declared),
         is_successor_blocked,
         waits_for_newer_data,
+        waits_for_move: features.is_changing && layer_moves::keeps_old_replica(&view, declared),
         prefers_standby: features.has_standby && standby::replaces_cold_start(&view, declared),
         is_only_wake_delayed: features.has_standby && standby::is_only_replica_delayed(&view, app),
         start_limit: match features.is_changing && trial::runs_alone(&view, app) {
@@ -169,7 +174,7 @@ fn decide(declared: &App, observed: &Observation) -> Decision {
     if observed.prefers_standby {
         plan = ReplicaPlan { start: 0, replace: 0, ..plan };
     }
-    if observed.is_successor_blocked || (observed.waits_for_newer_data && input.wanted > 0) {
+    if observed.is_successor_blocked || observed.waits_for_move || (observed.waits_for_newer_data && input.wanted > 0) {
         plan.retire_outdated = 0;
     }
     Decision {

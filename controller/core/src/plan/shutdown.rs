@@ -61,7 +61,8 @@ pub fn progress(view: &ClusterView<'_>, node: NodeId) -> Option<ShutdownProgress
     };
     let unsaved =
         view.model.volumes.iter().filter(|(key, volume)| volume.node == node && view.files_for(key).is_some());
-    let mut progress = ShutdownProgress { replicas: unsaved.map(|_| 1).sum(), ..ShutdownProgress::default() };
+    let copies = unsaved.map(|_| 1).sum::<u32>() + view.state.volumes.layers_leaving(node);
+    let mut progress = ShutdownProgress { replicas: copies, ..ShutdownProgress::default() };
     for replica in view.replicas_of_node(node).filter(|replica| !stays(replica)) {
         progress.replicas += 1;
         progress.without_capacity += u32::from(lacks_capacity(view, replica));

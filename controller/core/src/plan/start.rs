@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::reservations;
+use super::{layer_moves, reservations};
 use crate::capacity::borrowing::may_start_on_borrowed_cpu;
 use crate::capacity::ledger::{NodeLedger, available_to, has_booked};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
@@ -239,10 +239,10 @@ pub fn start_allowed(ctx: &mut LeaderContext<'_>, granted: GrantedAllowance) -> 
 /// Orders a replica of the serving revision on a node that the caller has chosen.
 pub fn start_on(ctx: &mut LeaderContext<'_>, (id, app): (ReplicaId, AppId), node: NodeId, reason: StartReason) -> bool {
     let Some(declared) = ctx.model.apps.get(&app) else { return false };
-    start_revision_on(ctx, (app, declared.serving()), Some(id), node, reason)
+    start_revision_on(ctx, (app, declared.serving()), Some(id), node, reason) && ctx.state.replicas.get(id).is_some()
 }
 
-/// Without `id`, the replica gets a new one.
+/// Without `id`, the replica gets a new one. Returns whether it, or the move of its files, has begun.
 fn start_revision_on(
     ctx: &mut LeaderContext<'_>,
     (app, revision): (AppId, &Revision),
@@ -264,7 +264,7 @@ fn start_revision_on(
     };
     let started = start(ctx, (id, app), revision, decision);
     report_placed(ctx, app, 1, started.map(|id| (id, node)));
-    started.is_some()
+    started.is_some() || ctx.state.volumes.layer_moves.contains_key(&app)
 }
 
 /// In a shared class each search passes the nodes that already run the app. A class of its own keeps them in order, but has to follow
@@ -277,6 +277,7 @@ fn needs_own_class(ctx: &LeaderContext<'_>, app: AppId, count: u32) -> bool {
     searches > 4 * nodes.max(CHEAP_SEARCH) || used > (nodes / 8).max(CHEAP_SEARCH)
 }
 
+/// Returns `None` if the node is not connected, or has to get the replica's files first.
 fn start(
     ctx: &mut LeaderContext<'_>,
     (id, app): (ReplicaId, AppId),
@@ -291,6 +292,13 @@ fn start(
     };
     let role = if decision.reason.is_trial() { ReplicaRole::Trial } else { ReplicaRole::Current };
     let node = decision.rank.node;
+    if let Some(source) = layer_moves::source_for(&view, app, &revision.spec, node) {
+        // Rebalancing is no reason to stop a service.
+        if decision.reason != StartReason::Rebalance {
+            layer_moves::begin(ctx, app, &revision.spec, (source, node), resources);
+        }
+        return None;
+    }
     let sequence = ctx.state.next_sequence(node)?;
     let slot = ctx.state.insert(Replica {
         id,

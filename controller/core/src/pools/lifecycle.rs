@@ -3,7 +3,9 @@
 use crate::plan::retire::drain_deadline;
 use bellows_types::{Millis, NodeId};
 
-use super::servers::{NodesWithData, ObservedServer, PoolServerState, all_servers, creation_failure};
+use super::servers::{
+    NodesWithData, ObservedServer, PoolServerState, all_servers, creation_failure, services_with_files,
+};
 use super::{CREATE_ENDS_WITHIN, MAX_CALLS, call, propose};
 use crate::context::{ClusterView, LeaderContext};
 use crate::input::NodeFacts;
@@ -137,7 +139,9 @@ impl ServerJudge<'_> {
         record: &PoolServer,
     ) -> Option<ServerAction> {
         let (view, node) = (&self.view, server.node?);
-        let is_empty = view.state.node(node)?.replicas.is_empty() && view.is_connected(node);
+        let is_empty = view.state.node(node)?.replicas.is_empty()
+            && view.is_connected(node)
+            && services_with_files(view, node).all(|app| view.wanted(app.id) == 0);
         let is_stuck = !is_empty && view.now >= record.since + LONGEST_DRAIN;
         let why_kept = self.data.obstacle(view, node).or(is_stuck.then_some("its drain does not finish"));
         if let Some(why) = why_kept.filter(|_| record.phase == ServerPhase::Draining) {

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use bellows_types::NodeId;
 use bellows_types::pool::PoolSpec;
+use bellows_types::{ExitStatus, NodeId};
 
 use super::CREATE_ENDS_WITHIN;
 use crate::context::ClusterView;
+use crate::model::App;
 use crate::model::command::NodeState;
 use crate::model::pools::{PoolServer, ServerPhase};
+use crate::placement::layers::node_of_layer;
 use crate::state::node::Liveness;
 use crate::state::pools::{PoolStatus, ServerProgress};
 
@@ -166,6 +168,9 @@ impl NodesWithData {
         if self.0.contains(&node) || disk.is_some_and(|disk| !disk.files.is_empty()) {
             return Some("it has data of a volume");
         }
+        if services_with_files(view, node).any(|app| view.wanted(app.id) == 0 && !has_completed(app)) {
+            return Some("it has the files of a stopped service");
+        }
         // Data that a restore has replaced is in no record.
         let is_new = model
             .nodes
@@ -175,4 +180,16 @@ impl NodesWithData {
         (view.is_unheard(node) && had_volumes && !is_new)
             .then_some("it has not told this leader whether it has data of a volume")
     }
+}
+
+/// Returns the services whose next replica needs a stored layer of the node.
+pub fn services_with_files<'a>(view: &'a ClusterView<'_>, node: NodeId) -> impl Iterator<Item = &'a App> {
+    let files = view.state.volumes.disk(node).into_iter().flat_map(|disk| &disk.layers);
+    let services = files.filter_map(|file| view.model.apps.get(&file.layer.app));
+    services.filter(move |app| node_of_layer(view, app.id, &app.serving().spec) == Some(node))
+}
+
+/// A service that only prepares something for others would keep its server forever.
+fn has_completed(app: &App) -> bool {
+    app.runs.exit().is_some_and(|ended| ended.exit == ExitStatus::Code(0))
 }

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::volume::{HeldVolume, StoredLayer, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport};
-use bellows_types::{AppId, Bytes, NodeId, SpecDigest, Timestamp, VolumeGeneration};
+use bellows_types::volume::{
+    HeldLayer, HeldVolume, StoredLayer, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport,
+};
+use bellows_types::{AppId, Bytes, NodeId, ReplicaId, SpecDigest, Timestamp, VolumeGeneration};
 use serde::Serialize;
 
 use crate::model::command::Change;
@@ -17,7 +19,9 @@ pub struct VolumeStatus {
     /// The nodes with a file of each key, and the positions of these files in their reports.
     holders: BTreeMap<String, BTreeMap<NodeId, Vec<usize>>>,
     /// The stored layers in these reports, with their nodes.
-    layers: BTreeSet<(StoredLayer, NodeId)>,
+    layers: BTreeSet<(HeldLayer, NodeId)>,
+    /// The services whose files are on their way to another node.
+    pub layer_moves: BTreeMap<AppId, LayerMove>,
     /// When unneeded layers are next looked for.
     pub layer_sweep_due: Timestamp,
     /// The apps and runs that may mount each key. No set is empty.
@@ -29,6 +33,27 @@ pub struct VolumeStatus {
     /// Files that an operator has removed. If the leader changes first, they are listed as orphans.
     #[serde(serialize_with = "crate::pairs::serialize")]
     pub deletions: BTreeMap<VolumeFile, Deletion>,
+}
+
+/// A new leader begins it again.
+#[derive(Clone, Debug, Serialize)]
+pub struct LayerMove {
+    pub layer: StoredLayer,
+    pub from: NodeId,
+    pub to: NodeId,
+    pub stage: LayerMoveStage,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum LayerMoveStage {
+    /// A replica still uses the files, or a node is not connected.
+    Waiting,
+    Copying(TaskId),
+    /// The service is placed anew at `retry_at`, unless the target has reported the files by then.
+    Ended {
+        error: Option<String>,
+        retry_at: Timestamp,
+    },
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -89,13 +114,19 @@ impl VolumeStatus {
         self.active_files(key).find(|(at, _)| *at == node).map(|(_, file)| file)
     }
 
-    pub fn all_layers(&self) -> impl Iterator<Item = (StoredLayer, NodeId)> {
+    pub fn all_layers(&self) -> impl Iterator<Item = (HeldLayer, NodeId)> {
         self.layers.iter().copied()
     }
 
-    pub fn layers_of(&self, app: AppId) -> impl Iterator<Item = (StoredLayer, NodeId)> {
-        let first = (StoredLayer { app, digest: SpecDigest([0; 32]) }, NodeId(0));
-        self.layers.range(first..).copied().take_while(move |(layer, _)| layer.app == app)
+    pub fn layers_of(&self, app: AppId) -> impl Iterator<Item = (HeldLayer, NodeId)> {
+        let (layer, lowest) = (StoredLayer { app, digest: SpecDigest([0; 32]) }, ReplicaId::default());
+        let start = (HeldLayer { layer, first: lowest, last: lowest }, NodeId(0));
+        self.layers.range(start..).copied().take_while(move |(file, _)| file.layer.app == app)
+    }
+
+    /// Returns how many services have yet to get their files off a node.
+    pub fn layers_leaving(&self, node: NodeId) -> u32 {
+        self.layer_moves.values().map(|one| u32::from(one.from == node)).sum()
     }
 
     /// Replaces or drops a node's report. Returns the keys whose files have changed in more than their usage.

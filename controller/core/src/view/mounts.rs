@@ -7,6 +7,7 @@ use super::View;
 use super::explain::Answer;
 use crate::model::volumes::{VolumeRecord, volume_keys};
 use crate::model::{App, Revision, split_key};
+use crate::plan::layer_moves;
 use crate::state::replica::OwnershipStatus;
 
 #[derive(Clone, Debug)]
@@ -63,7 +64,7 @@ impl View<'_> {
             .find_map(|key| self.model().operation_on(&key));
         let paused =
             running.map(|running| Reason::new("paused", format!("stopped for {}", running.describe(self.model()))));
-        paused.or_else(|| {
+        paused.or_else(|| layer_moves::reason(&cluster, app.id)).or_else(|| {
             app.volume_keys().find_map(|key| cluster.volume_problem(&key)).map(|text| Reason::new("volume", text))
         })
     }

@@ -1,13 +1,13 @@
 //! A service that follows Docker returns to its files, which are deleted only when no replica will use them again.
 
 use bellows_core::Config;
-use bellows_core::input::{Input, Request};
+use bellows_core::input::{ImageReport, Input, Request};
 use bellows_core::model::command::NodeState;
 use bellows_core::rules::Rules;
-use bellows_core::task::Task;
+use bellows_core::task::{Task, TaskResult};
 use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::feature_level::LATEST;
-use bellows_types::volume::StoredLayer;
+use bellows_types::volume::{HeldLayer, StoredLayer};
 use bellows_types::{AppSpec, Millis, NodeId};
 
 use crate::support::TestCluster;
@@ -35,11 +35,39 @@ fn cluster() -> (TestCluster, NodeId) {
     let node = nodes(&cluster)[0];
     let part = cluster.core.model().apps[&cluster.app("blog")].current.spec.layer_spec().expect("it follows Docker");
     let layer = StoredLayer { app: cluster.app("blog"), digest: (cluster.core.rules().spec_digest)(&part) };
+    let first = cluster.running(cluster.app("blog"))[0];
+    report(&mut cluster, node, HeldLayer { layer, first, last: first });
+    (cluster, node)
+}
+
+fn report(cluster: &mut TestCluster, node: NodeId, layer: HeldLayer) {
     let agent = cluster.agents.get_mut(&node).expect("it joined");
     agent.facts.volumes.layers.push(layer);
     let (session, report) = (agent.session.expect("it is connected"), agent.facts.volumes.clone());
     cluster.step(Input::Volumes { node, session, report });
-    (cluster, node)
+}
+
+/// Answers the only call as the agents would, and returns the node that was to get the files.
+#[track_caller]
+fn end_copy(cluster: &mut TestCluster, result: TaskResult) -> NodeId {
+    assert_eq!((nodes(cluster), cluster.tasks.len()), (vec![], 1), "{:?}", cluster.tasks);
+    let Some((id, Task::CopyLayer { to, layer, .. })) = cluster.tasks.pop_first() else { panic!("it is no copy") };
+    cluster.step(Input::TaskEnded { id, result: result.clone() });
+    if result == TaskResult::Done {
+        report(cluster, to, layer);
+    }
+    cluster.run(A_WHILE);
+    to
+}
+
+fn set_state(cluster: &mut TestCluster, node: NodeId, state: NodeState) {
+    let node = cluster.core.model().node_name(node).into_owned();
+    deploy(cluster, Request::SetNodeState { node, state });
+}
+
+fn drain(cluster: &mut TestCluster, node: NodeId) {
+    let deadline = cluster.core.now() + Millis(300_000);
+    set_state(cluster, node, NodeState::Draining { deadline });
 }
 
 fn deploy(cluster: &mut TestCluster, request: Request) {
@@ -96,20 +124,66 @@ fn a_restart_stops_the_replica_before_the_next_one_starts_on_its_node() {
 }
 
 #[test]
-fn a_stopped_service_waits_for_the_node_of_its_files_unless_that_is_cordoned() {
+fn a_stopped_service_waits_for_the_node_of_its_files_and_takes_them_along_if_that_is_cordoned() {
     let (mut cluster, home) = cluster();
     let name = cluster.core.model().node_name(home).into_owned();
     deploy(&mut cluster, set_stopped(true));
     let mut filler = app("filler", 1).with_resources(resources(100, 1_000));
-    let (operator, values) = (ConstraintOperator::In, vec![name.clone()]);
+    let (operator, values) = (ConstraintOperator::In, vec![name]);
     filler.constraints.push(Constraint { label: "name".to_owned(), operator, values });
     deploy(&mut cluster, apply(AppSpec { priority: 1, ..filler }));
     cluster.elect_leader();
     deploy(&mut cluster, set_stopped(false));
     assert_eq!((nodes(&cluster), is_deleted(&cluster)), (vec![], false));
 
-    deploy(&mut cluster, Request::SetNodeState { node: name, state: NodeState::Cordoned });
-    assert_eq!((nodes(&cluster).len(), is_deleted(&cluster)), (1, true));
+    set_state(&mut cluster, home, NodeState::Cordoned);
+    let target = end_copy(&mut cluster, TaskResult::Done);
+    assert_eq!((nodes(&cluster), is_deleted(&cluster)), (vec![target], true));
+}
+
+#[test]
+fn a_drain_stops_the_service_when_its_next_node_has_the_image_and_starts_it_when_that_has_the_files() {
+    let (mut cluster, home) = cluster();
+    let (&node, agent) = cluster.agents.iter().find(|(node, _)| **node != home).expect("two have joined");
+    let session = agent.session.expect("it is connected");
+    cluster.step(Input::Images { node, session, report: ImageReport::default() });
+    drain(&mut cluster, home);
+    assert_eq!((nodes(&cluster), cluster.tasks.len()), (vec![home], 0));
+
+    let ready = cluster.kept_images[&node].iter().cloned().collect();
+    cluster.step(Input::Images { node, session, report: ImageReport { ready, ..ImageReport::default() } });
+    cluster.run(A_WHILE);
+    end_copy(&mut cluster, TaskResult::Failed("the disk is full".to_owned()));
+    cluster.tasks.clear();
+    cluster.elect_leader();
+    cluster.run(A_WHILE);
+    let leaving = |cluster: &TestCluster| cluster.core.state().expect("it leads").volumes.layers_leaving(home);
+    assert_eq!(leaving(&cluster), 1);
+    end_copy(&mut cluster, TaskResult::Done);
+    assert_eq!((nodes(&cluster), is_deleted(&cluster), leaving(&cluster)), (vec![node], true, 0));
+}
+
+#[test]
+fn a_service_returns_to_its_files_when_the_drain_is_cancelled_during_the_copy() {
+    let (mut cluster, home) = cluster();
+    drain(&mut cluster, home);
+    assert_eq!((nodes(&cluster), cluster.tasks.len()), (vec![], 1));
+    set_state(&mut cluster, home, NodeState::Active);
+    assert_eq!((nodes(&cluster), cluster.tasks.len()), (vec![home], 0));
+    assert_eq!(cluster.core.state().expect("it leads").bookings.iter().count(), 0);
+}
+
+#[test]
+fn a_new_leader_waits_for_the_replica_that_the_earlier_one_has_stopped() {
+    let (mut cluster, _) = cluster();
+    cluster.agents.values_mut().for_each(|agent| agent.stop_takes = A_WHILE);
+    cluster.accept(Request::RestartReplica { id: cluster.running(cluster.app("blog"))[0] });
+    cluster.run(Millis(3_000));
+    cluster.elect_leader();
+    for _ in 0..100 {
+        cluster.run(Millis(100));
+        assert!(cluster.agents.values().map(|agent| agent.replicas.len()).sum::<usize>() <= 1);
+    }
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub struct UncordonArgs {
 
 const AFTER_DRAIN: &str = "\
 Each replica is first replaced on another node, then parked (it gets no new requests), and stopped when it is idle. Replicas that are still busy at the \
-deadline are stopped too, unless they have a volume.
+deadline are stopped too, unless they have a volume. The only replica of a Compose service stops first, and its files are copied to the next node.
 
 Examples:
   bellows drain n1 --wait                until the node has no replicas
@@ -63,7 +63,7 @@ pub struct DrainArgs {
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::duration_ms)]
     deadline: u64,
 
-    /// Wait until the node has no replicas
+    /// Wait until the node has no replicas, and their files are copied
     #[arg(long)]
     wait: bool,
 
@@ -150,7 +150,9 @@ async fn until_empty(connection: &mut Connection, name: &str, globals: &Globals)
         let response = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?;
         match response.nodes.iter().find(|node| node.name == name) {
             None => return Err(Failure::not_found(format!("node \"{name}\" was removed while it was draining"))),
-            Some(node) if node.replicas == node.replicas_with_volumes => return Ok(node.replicas),
+            Some(node) if node.replicas == node.replicas_with_volumes && node.moving_services == 0 => {
+                return Ok(node.replicas);
+            }
             Some(_) => {}
         }
         if !globals.json() && Instant::now() >= next_report {
@@ -186,6 +188,9 @@ async fn remaining_replicas(connection: &mut Connection, node: &str, tenant: &st
 
 fn not_empty(node: &str) -> Failure {
     let margin = units::show_ms(STOP_MARGIN.as_millis() as u64);
-    Failure::new(FailureKind::TimedOut, format!("node \"{node}\" still has replicas {margin} after the deadline"))
-        .hint(format!("draining continues; `bellows explain {node}` shows what is missing"))
+    Failure::new(
+        FailureKind::TimedOut,
+        format!("node \"{node}\" still has replicas or their files {margin} after the deadline"),
+    )
+    .hint(format!("draining continues; `bellows explain {node}` shows what is missing"))
 }

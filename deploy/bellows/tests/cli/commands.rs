@@ -114,6 +114,7 @@ pub fn some_nodes() -> Vec<Node> {
         labels: [("zone".to_owned(), "a".to_owned())].into(),
         version: "0.1.0".to_owned(),
         replicas_with_volumes: Default::default(),
+        moving_services: 0,
         needs_upgrade: false,
         link_address: "10.0.0.6:7443".to_owned(),
         broken_links: Vec::new(),

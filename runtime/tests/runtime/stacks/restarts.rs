@@ -88,3 +88,21 @@ fn a_root_in_which_no_container_can_start_is_reported_and_deleted() {
         }
     }
 }
+
+#[test]
+fn held_files_outlast_the_runtime() {
+    needs::programs(&["mkfs.ext4"]);
+    let mut shell = ShellNode::start();
+    for scratch_on_disk in [false, true] {
+        attempt(&shell, &ContainerSpec { scratch_on_disk, ..shell.spec("app", 0) }, "mkdir /new; echo saved >/new/row");
+        shell.runtime().hold_files(KEY).expect("held");
+        shell.restart();
+        assert_eq!(shell.runtime().held_keys().expect("readable"), [KEY]);
+        let root = || shell.runtime().stopped_root(KEY).expect("readable");
+        assert!(root().expect("it is held").folder("/new".as_ref()).expect("readable").is_some());
+
+        shell.runtime().delete_files(KEY);
+        assert!(root().is_none());
+        shell.await_no_loop_devices();
+    }
+}

@@ -44,7 +44,7 @@ impl SimulatedDisk {
             files: self.files.iter().map(|file| file.held.clone()).collect(),
             room: self.room(),
             problem: None,
-            layers: BTreeSet::from_iter(self.layers.iter().map(|file| file.layer)).into_iter().collect(),
+            layers: BTreeSet::from_iter(self.layers.iter().map(|file| file.name)).into_iter().collect(),
         }
     }
 

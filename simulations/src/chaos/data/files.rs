@@ -5,6 +5,7 @@
 use bellows_core::input::{AppRequest, ImageFacts, Request};
 use bellows_core::model::App;
 use bellows_core::model::command::NodeState;
+use bellows_core::model::rollout::RolloutPhase;
 use bellows_types::{AppSpec, Bytes, CpuMilli, Resources, Timestamp, feature_level};
 
 use crate::chaos::client_workload::{RequestTarget, spec_of};
@@ -53,17 +54,25 @@ impl Simulation {
                 self.submit(Request::apply([spec(format!("stored-{}", self.data.revision), self.data.revision)]));
             }
             (15..19, _) if !self.uncordon() => {
-                let state = NodeState::Draining { deadline: Timestamp(self.now + 10_000) };
                 let node = self.random_node();
-                self.submit(Request::SetNodeState { node, state });
+                self.submit(self.drain_request(node));
             }
             (_, Some(app)) => self.change(app),
         }
     }
 
+    fn drain_request(&self, node: String) -> Request {
+        Request::SetNodeState { node, state: NodeState::Draining { deadline: Timestamp(self.now + 10_000) } }
+    }
+
     fn change(&mut self, app: &App) {
         let (tenant, name) = (app.current.spec.tenant.clone(), app.current.spec.name.clone());
-        let replica = self.leader_view().and_then(|view| view.replicas_of(app.id).next().map(|(_, one)| one.id));
+        let (replica, node) = self
+            .leader_view()
+            .and_then(|view| {
+                view.replicas_of(app.id).next().map(|(_, one)| (one.id, view.node_name(one.node).into_owned()))
+            })
+            .unzip();
         let is_down = app.wanted == 0 || app.runs.stays_stopped();
         let request = match self.data.random.below(10) {
             _ if is_down => Some(Request::Scale { tenant, name, replicas: 1, expected: None }),
@@ -73,7 +82,9 @@ impl Simulation {
             4 => Some(Request::SetStopped { tenant, name, is_stopped: true }),
             5 => replica.map(|id| Request::RestartReplica { id }),
             6 => replica.map(|id| Request::KillReplica { id }),
-            _ if app.current.spec.template.like_docker.is_some() => None,
+            _ if app.current.spec.template.like_docker.is_some() => {
+                node.filter(|_| !self.uncordon()).map(|node| self.drain_request(node))
+            }
             7 => Some(Request::Revise { tenant, name, roll_back_to: Some(0) }),
             _ => {
                 let mut request = Request::apply([spec(name, self.data.revision)]);
@@ -95,6 +106,10 @@ impl Simulation {
         for app in apps.iter().filter(|app| app.wanted == 0 || app.runs.stays_stopped()) {
             let (tenant, name) = (app.current.spec.tenant.clone(), app.current.spec.name.clone());
             self.submit(Request::Scale { tenant, name, replicas: 1, expected: None });
+        }
+        for app in apps.iter().filter(|app| matches!(app.rollout, RolloutPhase::Stopped(_))) {
+            let (tenant, name) = (app.current.spec.tenant.clone(), app.current.spec.name.clone());
+            self.submit(Request::Revise { tenant, name, roll_back_to: None });
         }
     }
 }

@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_agent_core::Lifecycle;
-use bellows_core::model::command::NodeState;
 use bellows_core::model::volumes::volume_keys;
 use bellows_core::task::TaskResult;
-use bellows_types::volume::{StoppedFolder, StoredLayer};
+use bellows_types::volume::{HeldLayer, StoppedFolder, StoredLayer};
 use bellows_types::{AppId, NodeId, ReplicaId, SpecDigest, Timestamp};
 
 use super::Writes;
@@ -17,8 +16,7 @@ use crate::chaos::simulation::Simulation;
 /// A stored layer on a server's disk.
 #[derive(Clone, Debug)]
 pub(super) struct LayerFile {
-    pub(super) layer: StoredLayer,
-    holder: ReplicaId,
+    pub(super) name: HeldLayer,
     writes: Writes,
 }
 
@@ -27,10 +25,14 @@ pub(super) struct LayerHistory {
     last_write: u64,
     /// The layers that end with their replica.
     temporary: BTreeMap<(ServerIndex, ReplicaId), Writes>,
+    /// Those of them that outlast their agent, with the boot in which that was arranged.
+    held: BTreeMap<(ServerIndex, ReplicaId), String>,
     /// What each stored app has written since it got its volume, and before that volume was created.
     unsaved: BTreeMap<AppId, Writes>,
-    /// For each template that follows Docker, the server of its last replica and what was written there.
-    stored: BTreeMap<StoredLayer, (ServerIndex, Writes)>,
+    /// For each template that follows Docker, the server and the first replica of the files that were written last, and
+    /// what they must contain.
+    stored: BTreeMap<StoredLayer, ((ServerIndex, ReplicaId), Writes)>,
+    newest_writers: BTreeMap<StoredLayer, ReplicaId>,
 }
 
 impl Simulation {
@@ -52,32 +54,35 @@ impl Simulation {
     /// As the live agent: a launch takes over the oldest layer that no live replica has.
     pub(crate) fn claim_layer(&mut self, server: ServerIndex, replica: ReplicaId, app: AppId, spec: SpecDigest) {
         let Some(layer) = self.layer_of(app, spec) else { return };
-        let is_free = |file: &LayerFile| file.holder == replica || !self.is_live(server, file.holder);
-        let files = self.servers[server].disk.layers.iter().enumerate();
-        let free = files.filter(|(_, file)| file.layer == layer && is_free(file));
-        let taken = free.min_by_key(|(at, file)| (file.holder != replica, *at)).map(|(at, _)| at);
+        let is_free = |name: HeldLayer| name.last == replica || !self.is_live(server, name.last);
+        let files = self.servers[server].disk.layers.iter().map(|file| file.name).enumerate();
+        let free = files.filter(|(_, name)| name.layer == layer && is_free(*name));
+        let taken = free.max_by_key(|(_, name)| (name.last == replica, name.precedence())).map(|(at, _)| at);
         let files = &mut self.servers[server].disk.layers;
         match taken {
-            Some(at) if std::mem::replace(&mut files[at].holder, replica) != replica => {
+            Some(at) if std::mem::replace(&mut files[at].name.last, replica) != replica => {
                 self.counts.count("stored layers taken over");
             }
-            Some(_) => {}
-            None => {
-                files.push(LayerFile { layer, holder: replica, writes: Writes::new() });
-                self.report_files(server);
-            }
+            Some(_) => return,
+            None => files
+                .push(LayerFile { name: HeldLayer { layer, first: replica, last: replica }, writes: Writes::new() }),
         }
+        self.report_files(server);
     }
 
-    pub(super) fn delete_layer(&mut self, server: ServerIndex, layer: StoredLayer) -> Result<TaskResult, String> {
-        if self.servers[server].disk.layers.iter().any(|file| file.layer == layer && self.is_live(server, file.holder))
-        {
-            return Err("a replica still uses it".to_owned());
-        }
-        self.servers[server].disk.layers.retain(|file| file.layer != layer);
+    fn require_unused(&self, server: ServerIndex, name: HeldLayer) -> Result<(), String> {
+        if self.is_live(server, name.last) { Err("a replica still uses it".to_owned()) } else { Ok(()) }
+    }
+
+    pub(super) fn delete_layer(&mut self, server: ServerIndex, name: HeldLayer) -> Result<TaskResult, String> {
+        self.require_unused(server, name)?;
+        let layer = name.layer;
+        self.servers[server].disk.layers.retain(|file| file.name != name);
         // While a lost node returns, two replicas write. The files of one of them are given up.
-        let has_other_files = self.servers.iter().any(|other| other.disk.layers.iter().any(|file| file.layer == layer));
-        if has_other_files && self.data.layers.stored.get(&layer).is_some_and(|(home, _)| *home == server) {
+        let has_other_files =
+            self.servers.iter().flat_map(|other| &other.disk.layers).any(|file| file.name.layer == layer);
+        if has_other_files && self.data.layers.stored.get(&layer).is_some_and(|(home, _)| *home == (server, name.first))
+        {
             self.data.layers.stored.remove(&layer);
         }
         self.counts.count("stored layers deleted");
@@ -85,13 +90,42 @@ impl Simulation {
         Ok(TaskResult::Done)
     }
 
-    pub(crate) fn delete_temporary_layer(&mut self, server: ServerIndex, replica: ReplicaId) {
-        self.data.layers.temporary.remove(&(server, replica));
+    pub(super) fn read_layer(&self, server: ServerIndex, name: HeldLayer) -> Result<Writes, String> {
+        self.require_unused(server, name)?;
+        let file = self.servers[server].disk.layers.iter().find(|file| file.name == name);
+        file.map(|file| file.writes.clone()).ok_or_else(|| "no such file".to_owned())
     }
 
-    /// A temporary layer is lost when neither its process nor its agent runs. That is a failure, and no stop.
+    pub(super) fn receive_layer(
+        &mut self,
+        server: ServerIndex,
+        name: HeldLayer,
+        writes: Writes,
+    ) -> Result<TaskResult, String> {
+        self.require_unused(server, name)?;
+        let files = &mut self.servers[server].disk.layers;
+        files.retain(|file| file.name.first != name.first || file.name.last > name.last);
+        files.push(LayerFile { name, writes });
+        self.counts.count("stored layers copied");
+        self.report_files(server);
+        Ok(TaskResult::Done)
+    }
+
+    pub(crate) fn delete_temporary_layer(&mut self, server: ServerIndex, replica: ReplicaId) {
+        self.data.layers.temporary.remove(&(server, replica));
+        self.data.layers.held.remove(&(server, replica));
+    }
+
+    pub(crate) fn held_replicas(&self, server: ServerIndex) -> Vec<ReplicaId> {
+        let boot = self.servers[server].boot_id();
+        let held = self.data.layers.held.iter().filter(|((at, _), since)| *at == server && **since == boot);
+        held.map(|((_, replica), _)| *replica).collect()
+    }
+
+    /// A temporary layer is lost when its process, its agent and its holder have all ended. That is a failure, and no stop.
     pub(crate) fn lose_unheld_layers(&mut self, server: ServerIndex) {
-        let running: BTreeSet<ReplicaId> = self.servers[server].runtime.running().iter().map(|one| one.0).collect();
+        let mut running: BTreeSet<ReplicaId> = self.servers[server].runtime.running().iter().map(|one| one.0).collect();
+        running.extend(self.held_replicas(server));
         let LayerHistory { temporary, unsaved, .. } = &mut self.data.layers;
         let is_lost = |(at, replica): &(ServerIndex, ReplicaId)| *at == server && !running.contains(replica);
         for (_, lost) in temporary.iter().filter(|(key, _)| is_lost(key)) {
@@ -102,11 +136,12 @@ impl Simulation {
 
     pub(super) fn writes_of(&mut self, server: ServerIndex, folder: Option<&StoppedFolder>) -> Writes {
         let holder = folder.and_then(|folder| self.servers[server].agent.as_ref()?.holder_of_files(folder.app));
+        self.data.layers.held.extend(holder.map(|replica| ((server, replica), self.servers[server].boot_id())));
         let kept = holder.and_then(|replica| self.data.layers.temporary.get(&(server, replica))).cloned();
         kept.inspect(|_| self.counts.count("volumes created from a stopped replica")).unwrap_or_default()
     }
 
-    /// Checks a start order: a service leaves its files only if the leader cannot use their node.
+    /// Checks a start order: a service starts without its files only if the leader cannot get them.
     pub(crate) fn check_return_to_layer(
         &mut self,
         leader: ControllerIndex,
@@ -115,17 +150,19 @@ impl Simulation {
         spec: SpecDigest,
     ) {
         let Some(layer) = self.layer_of(app, spec) else { return };
-        let Some((home, view)) =
+        let Some((((home, first), _), view)) =
             self.data.layers.stored.get(&layer).zip(self.controllers[leader].core.view().cluster())
         else {
             return;
         };
-        let is_usable = |home: &NodeId| {
-            let has_only_these =
-                view.state.volumes.layers_of(app).filter(|(one, _)| *one == layer).eq([(layer, *home)]);
-            has_only_these && !view.is_gone(*home) && view.model.nodes[home].state == NodeState::Active
+        let known = || view.state.volumes.layers_of(app).filter(|(file, _)| file.layer == layer);
+        let is_missed = |home: &NodeId| {
+            let Some((newest, _)) = known().find(|(_, at)| at == home) else { return false };
+            let is_newest = known().all(|(file, _)| file.first == *first && file.last <= newest.last);
+            let can_copy = !view.is_gone(*home) && !view.has_previous_agent(*home) && !view.has_previous_agent(node);
+            is_newest && can_copy && !known().any(|found| found == (newest, node))
         };
-        let left = self.reached_server(&view, home.0).filter(|home| *home != node).filter(is_usable);
+        let left = self.reached_server(&view, *home).filter(is_missed);
         self.invariants
             .require(left.is_none(), 25, || format!("{app} starts on {node}, but its files are on {left:?}"));
     }
@@ -148,13 +185,22 @@ impl Simulation {
     }
 
     fn write_into_stored(&mut self, server: ServerIndex, replica: ReplicaId, layer: StoredLayer) {
-        let Some(file) = self.servers[server].disk.layers.iter_mut().find(|file| file.holder == replica) else {
+        let Some(file) = self.servers[server].disk.layers.iter_mut().find(|file| file.name.last == replica) else {
             return self.invariants.violate(25, format!("the layer of {replica} has vanished"));
         };
-        let history = &mut self.data.layers;
-        let (home, expected) = history.stored.entry(layer).or_insert((server, Writes::new()));
-        if std::mem::replace(home, server) != server {
-            expected.clear();
+        let (history, place) = (&mut self.data.layers, (server, file.name.first));
+        // The leader has given up a replica on a lost node. It may return, but its successor's files may be the ones that stay.
+        let newest = history.newest_writers.entry(layer).or_insert(replica);
+        *newest = replica.max(*newest);
+        if *newest != replica {
+            return;
+        }
+        let (home, expected) = history.stored.entry(layer).or_insert((place, Writes::new()));
+        // `check_return_to_layer` covers a change of servers, which may follow the loss of one.
+        // The older files of a node that returns count for more than those which were begun without them.
+        let (last_server, last_first) = std::mem::replace(home, place);
+        if last_server != server || file.name.first < last_first {
+            expected.clone_from(&file.writes);
         }
         let missing = expected.difference(&file.writes).count();
         file.writes.insert(history.last_write);
@@ -178,7 +224,8 @@ impl Simulation {
         }
         let has_volume = self.leader_view().is_some_and(|view| {
             let home = view.model.apps.get(&app).and_then(|declared| view.model.volume_node(&declared.current.spec));
-            home.is_some() && home == self.servers[server].node
+            // A successor that was ordered before the volume existed starts without it.
+            home.is_some() && home == self.servers[server].node && view.replicas_of(app).count() == 1
         });
         let is_acknowledged = has_volume && is_alone && self.is_ready(server, replica);
         let history = &mut self.data.layers;

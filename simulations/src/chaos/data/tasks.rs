@@ -28,6 +28,7 @@ impl Simulation {
         }
         let nodes = match &task {
             Task::Stage { data: StagedData::File { node: from, .. }, node, .. } => vec![*from, *node],
+            Task::CopyLayer { from, to, .. } => vec![*from, *to],
             Task::Volume { node, .. } | Task::DeleteLayer { node, .. } | Task::Stage { node, .. } => vec![*node],
             Task::DistributeKey
             | Task::ResealSecrets
@@ -82,16 +83,19 @@ impl Simulation {
             (Task::Stage { label, size, .. }, Some(content), &[.., server]) => {
                 self.stage_file(server, &label, size, content)
             }
+            (Task::CopyLayer { layer, .. }, Some(content), &[_, server]) => {
+                self.receive_layer(server, layer, content.writes)
+            }
+            (Task::CopyLayer { layer, .. }, None, &[server, _]) => match self.read_layer(server, layer) {
+                Ok(writes) => return self.transmit(running, FileContent { writes, ..FileContent::default() }),
+                Err(cause) => Err(cause),
+            },
             (Task::Stage { data, label, .. }, None, &[server, ..]) => match self.read_source(&running, server, &data) {
                 Ok(mut content) => {
                     if matches!(data, StagedData::Upload(_)) {
                         content.chosen_as = label.generation;
                     }
-                    let delay = self.data.random.between(50, 4_000);
-                    return self.schedule_data_event(
-                        delay,
-                        DataEvent::TaskStep(Box::new(RunningTask { data: Some(content), ..running })),
-                    );
+                    return self.transmit(running, content);
                 }
                 Err(cause) => Err(cause),
             },
@@ -104,6 +108,11 @@ impl Simulation {
         };
         let is_answered = running.streams.iter().all(|stream| !self.streams[*stream].closing);
         self.end_task(&running, if is_answered { result.unwrap_or_else(TaskResult::Failed) } else { interrupted() });
+    }
+
+    fn transmit(&mut self, running: RunningTask, content: FileContent) {
+        let delay = self.data.random.between(50, 4_000);
+        self.schedule_data_event(delay, DataEvent::TaskStep(Box::new(RunningTask { data: Some(content), ..running })));
     }
 
     fn read_source(

@@ -108,6 +108,15 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
     };
     until_layers(1);
 
+    // The files follow the service to the other node, and back.
+    for _ in 0..2 {
+        let node = field(&cli.replicas("shop-web")[0], "node");
+        cli.json(&["drain", &node, "--wait"]);
+        is_kept();
+        until_layers(1);
+        cli.json(&["uncordon", &node]);
+    }
+
     // The second replica has files of its own, and is the one that goes.
     cli.json(&["scale", "shop-web", "2", "--wait"]);
     cli.json(&["scale", "shop-web", "1", "--wait"]);
