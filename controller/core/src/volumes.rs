@@ -107,10 +107,8 @@ impl<'a> ClusterView<'a> {
 
     /// Returns whether a volume on the node has yet to get the files of the app's replica.
     pub fn has_files_to_save(&self, app: AppId, node: NodeId) -> bool {
-        let of_removed = self.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == app);
-        let declared = self.model.apps.get(&app).into_iter().flat_map(App::volume_keys);
-        let mut keys = declared.chain(of_removed.map(|(key, _)| key.clone()));
-        keys.any(|key| self.model.volumes.get(&key).is_some_and(|record| record.is_in_replica() && record.node == node))
+        let mut unsaved = self.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == app);
+        unsaved.any(|(key, _)| self.model.volumes.get(key).is_some_and(|record| record.node == node))
     }
 
     /// Returns whether a replica may still write the files that a volume is to get.
@@ -123,13 +121,7 @@ impl<'a> ClusterView<'a> {
 
     /// Returns the folder whose files a volume has yet to get.
     pub fn files_for(&self, key: &str) -> Option<StoppedFolder> {
-        self.model.volumes.get(key).filter(|record| record.is_in_replica())?;
-        let of_user = |app: &App| {
-            let mount = app.active_specs().flat_map(AppSpec::volumes).find(|mount| mount.name == split_key(key).1)?;
-            Some(StoppedFolder { app: app.id, path: mount.path.clone() })
-        };
-        let of_removed = self.model.unsaved_folders.get(key).map(|unsaved| unsaved.folder.clone());
-        of_removed.or_else(|| self.volume_users(key).filter(|app| app.run.is_none()).find_map(of_user))
+        self.model.unsaved_folders.get(key).map(|unsaved| unsaved.folder.clone())
     }
 
     /// Refuses to save, move, replace or share a volume that has yet to get its files, unless those are lost.

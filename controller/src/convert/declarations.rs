@@ -55,21 +55,29 @@ pub(super) fn apps_from_log(apply: wire::ApplyApps) -> Result<Change> {
 }
 
 pub(super) fn kept_files_to_log(kept: &KeptFiles) -> wire::KeepFiles {
+    let volume = |(key, (node, unsaved)): (&String, &(NodeId, _))| {
+        let (key, folder) = super::mounts::unsaved_to_log((key, unsaved));
+        (key, wire::KeptVolume { node: node.0, folder: Some(folder) })
+    };
     wire::KeepFiles {
         app: kept.app.0,
         generation: kept.generation.0,
         revisions: kept.revisions.iter().map(|(number, new)| (number.0, declaration_to_log(new))).collect(),
-        volumes: kept.volumes.iter().map(|(key, node)| (key.clone(), node.0)).collect(),
+        volumes: kept.volumes.iter().map(volume).collect(),
     }
 }
 
 pub(super) fn kept_files_from_log(kept: wire::KeepFiles) -> Result<Change> {
     let revision = |(number, new)| Ok((RevisionNumber(number), declaration_from_log(new)?));
+    let volume = |(key, wire::KeptVolume { node, folder })| {
+        let (key, unsaved) = super::mounts::unsaved_from_log((key, folder.unwrap_or_default()));
+        (key, (NodeId(node), unsaved))
+    };
     Ok(Change::KeepFiles(KeptFiles {
         app: AppId(kept.app),
         generation: Generation(kept.generation),
         revisions: kept.revisions.into_iter().map(revision).collect::<Result<_>>()?,
-        volumes: kept.volumes.into_iter().map(|(key, node)| (key, NodeId(node))).collect(),
+        volumes: kept.volumes.into_iter().map(volume).collect(),
     }))
 }
 

@@ -35,7 +35,7 @@ pub(super) fn secrets_from_log(stored: Vec<StoredSecret>) -> Secrets {
 }
 
 pub(crate) fn volume_to_log((key, volume): (&String, &Option<VolumeRecord>)) -> StoredVolume {
-    let VolumeRecord { id, generation, node, size, adopted_from, awaits_replica } = volume.unwrap_or_default();
+    let VolumeRecord { id, generation, node, size, adopted_from } = volume.unwrap_or_default();
     StoredVolume {
         key: key.clone(),
         node: node.0,
@@ -44,7 +44,6 @@ pub(crate) fn volume_to_log((key, volume): (&String, &Option<VolumeRecord>)) -> 
         id: id.0,
         generation: generation.0,
         adopted_from: adopted_from.map(|generation| generation.0),
-        awaits_replica,
     }
 }
 
@@ -55,7 +54,6 @@ pub(crate) fn volume_from_log(stored: StoredVolume) -> (String, Option<VolumeRec
         node: NodeId(stored.node),
         size: Bytes(stored.size_bytes),
         adopted_from: stored.adopted_from.map(VolumeGeneration),
-        awaits_replica: stored.awaits_replica,
     };
     (stored.key, (stored.node > 0).then_some(record))
 }

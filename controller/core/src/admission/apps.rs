@@ -245,7 +245,8 @@ fn provide_volumes(
     apps: &mut [AdmittedApp],
     kept_files: &[KeptFiles],
 ) -> Result<BTreeMap<String, NodeId>, Refusal> {
-    let mut planner = VolumePlanner::new(*view, kept_files.iter().flat_map(|kept| kept.volumes.clone()).collect());
+    let kept = kept_files.iter().flat_map(|kept| &kept.volumes).map(|(key, (node, _))| (key.clone(), *node));
+    let mut planner = VolumePlanner::new(*view, kept.collect());
     for group in volume_groups::of_changed(apps) {
         let specs: Vec<&AppSpec> = group.iter().map(|index| &apps[*index].spec).collect();
         let provided = planner.provide(&volume_groups::as_one_app(view, &specs));

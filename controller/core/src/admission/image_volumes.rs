@@ -9,7 +9,7 @@ use bellows_types::{AppSpec, Bytes, NodeId};
 use super::upgrade::require_latest;
 use crate::context::ClusterView;
 use crate::model::command::{AppDeclaration, KeptFiles, Refusal};
-use crate::model::volumes::{key_in_command, volume_keys};
+use crate::model::volumes::{UnsavedFolder, key_in_command, volume_keys};
 use crate::model::{App, Model, object_key};
 use crate::request::ImageVolumeNames;
 
@@ -193,7 +193,8 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
             revisions.insert(revision.number, AppDeclaration { spec: Box::new(earlier), digest, expected: None });
         }
     }
-    let volumes = needed.into_iter().map(|(key, _)| (key, node)).collect();
+    let volumes =
+        needed.into_iter().map(|(key, mount)| (key, (node, UnsavedFolder::of(app.id, spec, mount)))).collect();
     Ok(Some(KeptFiles { app: app.id, generation: app.generation, revisions, volumes }))
 }
 

@@ -15,7 +15,7 @@ use super::upgrade::require_latest;
 use super::{AdmittedAction, AdmittedRequest};
 use crate::context::ClusterView;
 use crate::model::command::{Change, KeptFiles, NodeState, Outcome, OverrideRequest, Refusal};
-use crate::model::volumes::volume_keys;
+use crate::model::volumes::{UnsavedFolder, volume_keys};
 use crate::model::{App, split_key};
 use crate::request::{AppRequest, ImageFacts, Request};
 
@@ -44,7 +44,10 @@ pub(super) fn complete(
             revisions.insert(revision.number, declaration(view, spec, None));
         }
     }
-    let volumes = place_volumes(view, app, &completed(view, &app.current.spec, &missing, is_single))?;
+    let spec = completed(view, &app.current.spec, &missing, is_single);
+    let nodes = place_volumes(view, app, &spec)?;
+    let placed = |(key, mount)| nodes.get(&key).map(|node| (key, (*node, UnsavedFolder::of(id, &spec, mount))));
+    let volumes = volume_keys(&spec).zip(spec.volumes()).filter_map(placed).collect();
     Ok(Change::KeepFiles(KeptFiles { app: id, generation, revisions, volumes }).into())
 }
 

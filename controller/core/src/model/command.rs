@@ -253,8 +253,8 @@ pub struct KeptFiles {
     /// New specs for kept revisions.
     #[serde(with = "crate::pairs")]
     pub revisions: BTreeMap<RevisionNumber, AppDeclaration>,
-    /// The node of each volume.
-    pub volumes: BTreeMap<String, NodeId>,
+    /// The node and the files of each volume.
+    pub volumes: BTreeMap<String, (NodeId, super::volumes::UnsavedFolder)>,
 }
 
 /// Gives an app with a policy a number of replicas for a time.

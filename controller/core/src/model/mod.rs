@@ -111,7 +111,7 @@ pub struct Model {
     pub awaited_nodes: BTreeSet<NodeId>,
     #[serde(default)]
     pub last_backup: Option<volumes::LastBackup>,
-    /// For each volume whose app was removed before the volume had got the files of its replica.
+    /// For each volume whose data is still in the writable layer of a replica.
     #[serde(default)]
     pub unsaved_folders: BTreeMap<String, volumes::UnsavedFolder>,
     /// The node that gets the volumes of each removed node. They are restored one by one, so the choice must be stored.

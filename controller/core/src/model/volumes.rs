@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bellows_types::app::mounts::VolumeMount;
 use bellows_types::volume::{StoppedFolder, VolumeLabel};
-use bellows_types::{AppSpec, Bytes, Millis, NodeId, Timestamp, VolumeGeneration, VolumeId};
+use bellows_types::{AppId, AppSpec, Bytes, Millis, NodeId, Timestamp, VolumeGeneration, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::{App, Model, object_key, split_key, with_tenant_flag};
@@ -22,16 +22,20 @@ pub struct VolumeRecord {
     pub size: Bytes,
     /// An operator has adopted older data: the generation that its file has until the node has activated it.
     pub adopted_from: Option<VolumeGeneration>,
-    /// Its file is created when its app's replica has stopped, with that replica's files.
-    #[serde(default)]
-    pub awaits_replica: bool,
 }
 
-/// What a removed app has declared about a volume that has yet to get its files.
+/// The files that a volume is created with when their replica has stopped. Its app may change or be removed meanwhile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsavedFolder {
     pub folder: StoppedFolder,
+    /// Of the volume, if no app declares one.
     pub size: Bytes,
+}
+
+impl UnsavedFolder {
+    pub fn of(app: AppId, spec: &AppSpec, mount: &VolumeMount) -> Self {
+        Self { folder: StoppedFolder { app, path: mount.path.clone() }, size: spec.volume_size(&mount.name) }
+    }
 }
 
 /// The last backup that had the cluster and all its volumes.
@@ -61,11 +65,6 @@ impl VolumeFile {
 impl VolumeRecord {
     pub fn is_created(&self) -> bool {
         self.size > Bytes(0)
-    }
-
-    /// Returns whether its data is still in the writable layer of a replica.
-    pub fn is_in_replica(&self) -> bool {
-        self.awaits_replica && !self.is_created()
     }
 
     pub fn label(&self, key: &str) -> VolumeLabel {
@@ -130,7 +129,7 @@ impl Model {
     }
 
     pub fn awaits_files(&self, tenant: &str, mount: &VolumeMount) -> bool {
-        self.volumes.get(&object_key(tenant, &mount.name)).is_some_and(VolumeRecord::is_in_replica)
+        self.unsaved_folders.contains_key(&object_key(tenant, &mount.name))
     }
 
     /// Returns whether the volume's node was removed.

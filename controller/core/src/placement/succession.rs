@@ -57,7 +57,7 @@ fn find_obstacle(view: &ClusterView<'_>, app: AppId) -> Option<(NodeId, Obstacle
 }
 
 fn cannot_save_files(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Option<String> {
-    let unsaved = view.model.volumes_of(spec).filter(|(_, record)| record.is_in_replica());
+    let unsaved = view.model.volumes_of(spec).filter(|(key, _)| view.model.unsaved_folders.contains_key(*key));
     let needed = unsaved.map(|(key, _)| view.wanted_size(key)).reduce(|sum, size| sum + size)?;
     let disk = view.state.volumes.disk(node)?;
     if view.has_outdated_agent(node) {

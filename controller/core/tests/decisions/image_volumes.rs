@@ -224,6 +224,19 @@ fn a_volume_is_not_used_before_it_has_the_files_and_gets_them_from_a_removed_app
 }
 
 #[test]
+fn a_volume_that_moves_to_another_path_gets_the_files_of_the_earlier_one() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(app("wiki", 1)));
+    complete(&mut cluster, "wiki");
+    let mut moved = app("wiki", 1);
+    let mount = VolumeMount { name: "wiki--data".to_owned(), path: "/srv".to_owned(), ..VolumeMount::default() };
+    moved.add_volume(mount, Bytes(4 << 30));
+    moved.disposable.push("/data".to_owned());
+    deploy(&mut cluster, apply(moved));
+    assert_eq!(create_volume(&mut cluster).1.expect("it gets files").path, "/data");
+}
+
+#[test]
 fn a_larger_stored_app_that_shrinks_to_one_replica_keeps_its_files() {
     let mut cluster = cluster();
     deploy(&mut cluster, apply(app("wiki", 2)));

@@ -41,7 +41,6 @@ pub(super) fn volume() -> impl Strategy<Value = VolumeRecord> {
             node,
             size: Bytes(size),
             adopted_from,
-            awaits_replica: size % 2 == 1,
         },
     )
 }

@@ -232,7 +232,6 @@ impl Application<'_> {
         let app = self.model.apps.remove(&id)?;
         self.model.replace_routes(id, Some(&app.current.spec), None);
         self.model.release_address(app.address);
-        self.note_unsaved_folders(&app);
         app.runs.active.iter().for_each(|run| drop(self.model.apps.remove(run)));
         let AppSpec { tenant, name, .. } = *app.current.spec;
         self.audit(EventKind::AppChanged, Some(id), None, "removed", format!("app {name} removed"));

@@ -49,6 +49,7 @@ pub fn apply(model: &mut Model, _index: LogIndex, command: &Command) -> Applied 
         if command.by == LEADER { Ok(()) } else { model.check_quotas(&command.change, command.at, UNMEASURED, &[]) };
     let mut application = Application { model, command, events: Vec::new() };
     let outcome = checked.and_then(|()| application.run(&command.change)).unwrap_or_else(Outcome::Refused);
+    application.forget_saved_folders();
     let events = application.events;
     store_reply(model, command, &outcome);
     Applied { outcome, events }

@@ -86,7 +86,7 @@ impl Application<'_> {
         self.model.ended_operations.iter_mut().for_each(|ended| ended.committed |= ended.transfer().is_some());
         self.model.replaced.clear();
         // A replica that still runs has the files of a volume that awaits them.
-        self.model.volumes.retain(|_, volume| volume.is_created() || volume.awaits_replica);
+        self.model.volumes.retain(|key, volume| volume.is_created() || self.model.unsaved_folders.contains_key(key));
     }
 
     pub(super) fn adopt(

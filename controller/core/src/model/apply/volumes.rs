@@ -3,16 +3,14 @@
 use std::collections::BTreeSet;
 
 use bellows_types::reason::count;
-use bellows_types::volume::StoppedFolder;
 use bellows_types::{Bytes, NodeId, VolumeGeneration, VolumeId};
 
 use super::Application;
 use crate::effect::EventKind;
-use crate::model::App;
 use crate::model::checks::check_generation;
 use crate::model::command::{KeptFiles, Outcome, Refusal};
 use crate::model::rollout::RolloutPhase;
-use crate::model::volumes::{LastBackup, UnsavedFolder, VolumeRecord, volume_keys};
+use crate::model::volumes::{LastBackup, VolumeRecord};
 
 impl Application<'_> {
     pub(super) fn audit_volume(&mut self, text: String) {
@@ -55,28 +53,20 @@ impl Application<'_> {
         }
         let (name, generation) = (app.current.spec.name.clone(), app.generation);
 
-        for (key, node) in &kept.volumes {
+        for (key, (node, unsaved)) in &kept.volumes {
             if !self.model.volumes.contains_key(key) {
                 self.add_volume(key, *node);
-                self.model.unsaved_folders.remove(key);
-                self.model.volumes.entry(key.clone()).and_modify(|volume| volume.awaits_replica = true);
+                self.model.unsaved_folders.insert(key.clone(), unsaved.clone());
                 self.audit_volume(format!("volume {key} added for the files of app {name}"));
             }
         }
         Ok(Outcome::App { app: kept.app, generation, changed: true })
     }
 
-    /// A volume outlasts its app, also if it has yet to get the files of the replica.
-    pub(super) fn note_unsaved_folders(&mut self, removed: &App) {
-        for spec in removed.active_specs().filter(|_| removed.run.is_none()) {
-            for (key, mount) in volume_keys(spec).zip(spec.volumes()) {
-                if self.model.volumes.get(&key).is_some_and(VolumeRecord::is_in_replica) {
-                    let folder = StoppedFolder { app: removed.id, path: mount.path.clone() };
-                    let unsaved = UnsavedFolder { folder, size: spec.volume_size(&mount.name) };
-                    self.model.unsaved_folders.entry(key).or_insert(unsaved);
-                }
-            }
-        }
+    /// Keeps `unsaved_folders` to the volumes that exist and are not created yet.
+    pub(super) fn forget_saved_folders(&mut self) {
+        let volumes = &self.model.volumes;
+        self.model.unsaved_folders.retain(|key, _| volumes.get(key).is_some_and(|volume| !volume.is_created()));
     }
 
     /// Ignored if the volume has another generation by now, or is about to get one.
@@ -89,7 +79,6 @@ impl Application<'_> {
         let before = *volume;
         (volume.node, volume.size) = (node, size.max(before.size));
         if *volume != before {
-            self.model.unsaved_folders.remove(key);
             let what = if before.node == node { "provided" } else { "found again" };
             self.audit_volume(format!("volume {key} {what} on {} with {size}", self.model.node_name(node)));
         }
@@ -98,7 +87,6 @@ impl Application<'_> {
     pub(super) fn remove_volume(&mut self, key: &str) -> Result<(), Refusal> {
         self.model.check_volume_removal(key)?;
         self.model.volumes.remove(key);
-        self.model.unsaved_folders.remove(key);
         if let Some(backup) = &mut self.model.last_backup {
             backup.volumes.remove(key);
         }
