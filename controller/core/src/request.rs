@@ -263,6 +263,9 @@ pub struct AppRequest {
     /// The app's file has neither `replicas` nor a policy.
     #[serde(default)]
     pub default_replicas: bool,
+    /// Paths of shared volumes that the file's author has not marked so.
+    #[serde(default)]
+    pub assumed_shared: Vec<String>,
     /// Well-known TCP ports for which the file names no protocol.
     #[serde(default)]
     pub ports_without_protocol: BTreeSet<u32>,
@@ -300,6 +303,7 @@ impl From<AppSpec> for AppRequest {
             expected: None,
             default_memory: false,
             default_replicas: false,
+            assumed_shared: Vec::new(),
             ports_without_protocol: BTreeSet::new(),
             image: ImageFacts::default(),
             image_volumes: None,

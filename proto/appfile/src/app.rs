@@ -24,7 +24,7 @@ const PRINT_ORDER: [&str; 3] = [
     "name tenant project kind labels image build command args env schedule retries deadline replicas policy resources",
     container::PRINT_ORDER,
     "security ports all_ports aliases routes concurrency hold slow_start sticky allow egress files secrets volumes \
-    image_volumes host_folders tmpfs disposable health like_docker logs prometheus constraints spread max_per_node \
+    image_volumes assumed_shared host_folders tmpfs disposable health like_docker logs prometheus constraints spread max_per_node \
     priority disruption_budget stop_signal stop_grace drain_deadline depends_on before_release strategy min_ready \
     canary stop_on_errors rollback_after when_cut_off",
 ];

@@ -1,4 +1,4 @@
-//! `like_docker` and `image_volumes`. The translation of a Compose file sets them.
+//! `like_docker`, `image_volumes` and `assumed_shared`. The translation of a Compose file sets them.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use bellows_types::app::jobs::MAX_DEPENDENCIES;
 use serde_json::json;
 
 use super::block_format::BlockFormat;
-use super::collections::{mapping, short_list};
+use super::collections::{long_list, mapping, short_list};
 use super::scalars::{boolean, duration, integer, keyword, name, size, text};
 use super::value_format::ValueFormat;
 
@@ -20,6 +20,9 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
     );
     app.field("image_volumes", image_volumes().optional(), |app| &mut app.image_volumes)
         .describe("Names and sizes of the volumes for the image's `VOLUME`s. With it, they have `on_new_image: keep`, as under Docker");
+    let paths = long_list("a list of folders, for example [/media]", super::files::path());
+    app.field("assumed_shared", paths, |app| &mut app.assumed_shared).describe(
+"Paths of volumes that are shared only because a Compose service has several replicas. `apply` refuses that at a `VOLUME` of the image");
 }
 
 fn rules() -> ValueFormat<DockerRules> {

@@ -18,7 +18,7 @@ use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
 
 const ONLY_FOR_JOBS: [&str; 3] = ["schedule", "retries", "deadline"];
-pub const ONLY_FOR_SERVICES: [&str; 24] = [
+pub const ONLY_FOR_SERVICES: [&str; 25] = [
     "replicas",
     "policy",
     "ports",
@@ -33,6 +33,7 @@ pub const ONLY_FOR_SERVICES: [&str; 24] = [
     "health",
     "like_docker",
     "image_volumes",
+    "assumed_shared",
     "prometheus",
     "spread",
     "max_per_node",

@@ -47,6 +47,7 @@ fn examples() -> Vec<Value> {
     let chat = json!({ "name": "chat", "image": "chat", "ports": [80], "sticky": { "cookie": "room" } });
     let of_compose = json!({
         "name": "broker", "image": "broker", "depends_on": ["db"],
+        "assumed_shared": ["/media"],
         "image_volumes": { "prefix": "broker", "sizes": { "broker--data": "8Gi" } },
         "like_docker": {
             "max_restarts": 5, "ignore_image_check": true, "interval": "10s", "timeout": "5s", "retries": 6,
@@ -177,7 +178,7 @@ fn the_domain_type_keeps_every_field() {
         // The controller makes volumes and a number of replicas of these fields.
         assert_eq!(
             AppSpec::from(&domain),
-            AppSpec { image_volumes: None, default_replicas: false, ..normalized(spec) }
+            AppSpec { image_volumes: None, assumed_shared: Vec::new(), default_replicas: false, ..normalized(spec) }
         );
     }
 }

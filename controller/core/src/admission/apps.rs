@@ -149,6 +149,7 @@ fn complete(
         replica_counts::keep_scaled(&ctx.view, spec)?;
     }
     choose_protocols(&ctx.view, spec, &app.ports_without_protocol);
+    super::image_volumes::check_assumed_sharing(ctx.view.model, spec, &app.image.folders, &app.assumed_shared)?;
     let kept = super::image_volumes::complete(&ctx.view, spec, &app.image.folders, app.image_volumes.as_ref())?;
     check_permitted(ctx, spec)?;
     let current = ctx.view.model.app_named(spec).map(|app| &app.current.spec);

@@ -39,6 +39,7 @@ pub(super) fn complete(
     });
     let added_before: Vec<_> = added_before.collect();
     added_before.iter().try_for_each(|(_, mount)| check_not_replaced(view.model, spec, mount))?;
+    added_before.iter().try_for_each(|(_, mount)| check_not_hidden(view.model, spec, mount))?;
     let mut paths: Vec<String> = added_before.iter().map(|(_, mount)| mount.path.clone()).collect();
     paths.retain(|path| !spec.declares_folder(path));
 
@@ -141,6 +142,53 @@ fn check_not_replaced(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> R
     )))
 }
 
+/// Refuses an empty volume within one that Bellows has added.
+fn check_not_hidden(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Result<(), Refusal> {
+    let is_empty_within = |(key, mount): &(String, &VolumeMount)| {
+        is_within(&mount.path, &earlier.path) && !model.volumes.contains_key(key)
+    };
+    let hiding = volume_keys(spec).zip(spec.volumes()).find(is_empty_within);
+    let Some((key, VolumeMount { name, path, .. })) = hiding.filter(|_| !spec.disposable.contains(&earlier.path))
+    else {
+        return Ok(());
+    };
+    Err(Refusal::Conflict(format!(
+        "the new volume {name} would hide the files that volume {} has in {path}. To keep them, first run `bellows volume \
+         fill {} {}:{path}`. To start empty, name an empty folder instead",
+        earlier.name,
+        key_in_command(&key),
+        spec.name,
+    )))
+}
+
+/// Refuses to let replicas write to one `VOLUME` unless the author has said so, or they do that already.
+pub(super) fn check_assumed_sharing(
+    model: &Model,
+    spec: &AppSpec,
+    folders: &[String],
+    assumed: &[String],
+) -> Result<(), Refusal> {
+    let current = model.app_named(spec).map(|app| &app.current.spec).filter(|current| current.most_replicas() > 1);
+    let is_new = |mount: &&VolumeMount| current.is_none_or(|current| !current.volumes().contains(mount));
+    let has_data = |mount: &&VolumeMount| {
+        let mut kept = folders.iter().filter(|folder| !TEMPORARY_FOLDERS.contains(&folder.as_str()));
+        assumed.contains(&mount.path) && kept.any(|folder| overlaps(folder, &mount.path))
+    };
+    let Some(VolumeMount { name, path, .. }) = spec.volumes().iter().filter(is_new).find(has_data) else {
+        return Ok(());
+    };
+    Err(Refusal::BadSpec(format!(
+        "image {} keeps data in {path}, and all replicas of {} would write to volume {name} at once:\n  \
+         data of one program, such as a database: keep one replica, because two servers on one folder lose data\n  \
+         files that are made for that, such as uploads: see \"Sharing\" in docs/reference/data.md",
+        spec.template.main.image, spec.name,
+    )))
+}
+
+fn overlaps(one: &str, other: &str) -> bool {
+    is_within(one, other) || is_within(other, one)
+}
+
 /// Refuses a second replica of an app that has got a volume for its image.
 pub(super) fn check_count(model: &Model, tenant: &str, name: &str, replicas: u32) -> Result<(), Refusal> {
     let Some(app) = model.find_app(tenant, name).ok().filter(|_| replicas > 1) else { return Ok(()) };
@@ -170,7 +218,7 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
     let is_needed = |(key, mount): &(String, &VolumeMount)| {
         !view.model.volumes.contains_key(key)
             && !mount.shared
-            && unsaved.iter().any(|folder| is_within(folder, &mount.path) || is_within(&mount.path, folder))
+            && unsaved.iter().any(|folder| overlaps(folder, &mount.path))
     };
     let needed: Vec<_> = volume_keys(spec).zip(spec.volumes()).filter(is_needed).collect();
     let Some((_, first)) = needed.first() else { return Ok(None) };

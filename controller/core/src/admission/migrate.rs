@@ -60,7 +60,8 @@ pub(super) fn check_stop(view: &ClusterView<'_>, request: &Request) -> Result<()
     for app in apps_stopped_by(view, request).into_iter().filter(|app| is_single(app)) {
         let Some(status) = view.state.apps.get(&app.id).filter(|status| status.counts.alive() > 0) else { continue };
         let Some(path) = undeclared(&app.current.spec, &status.image_folders).into_iter().next() else { continue };
-        let what = format!("this stops app {}, and keeping its files in {path}", app.current.spec.name);
+        let what =
+            format!("this can stop the replica of app {}, and keeping its files in {path}", app.current.spec.name);
         require_latest(view.model, &what)?;
         return Err(Refusal::Conflict(format!(
             "{what} needs a volume that it has yet to get. Retry in a moment; if that fails, the leader's log says why"
@@ -73,7 +74,7 @@ fn apps_stopped_by<'a>(view: &ClusterView<'a>, request: &Request) -> Vec<&'a App
     let model = view.model;
     match request {
         Request::Revise { tenant, name, .. }
-        | Request::Scale { tenant, name, replicas: 0, .. }
+        | Request::Scale { tenant, name, replicas: 0 | 2.., .. }
         | Request::OverrideScale(OverrideRequest { tenant, name, replicas_for: Some((0, _)), .. })
         | Request::SetStopped { tenant, name, is_stopped: true } => model.find_app(tenant, name).into_iter().collect(),
         Request::RestartReplica { id } => {

@@ -82,14 +82,22 @@ fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String> {
     let mut writable = before.volumes().iter().filter(|mount| !mount.read_only);
     let has_files =
         |spec: &AppSpec, path: &String| spec.template.main.mounts.files.iter().any(|file| file.path == *path);
-    // If it had these files before, its author has chosen the copy, by `:ro` or by several replicas.
+    // If it had these files before, its author has chosen the copy by `:ro` or by several replicas, but not by `x-bellows`.
+    let leaves_docker =
+        before.template.like_docker.is_some() && spec.template.like_docker.is_none() && spec.most_replicas() <= 1;
     let mount = writable.find(|mount| {
         has_files(spec, &mount.path)
-            && !has_files(before, &mount.path)
+            && (leaves_docker || !has_files(before, &mount.path))
             && spec.volumes().iter().all(|kept| kept.path != mount.path)
     })?;
+    let remedy = match leaves_docker {
+        true => {
+            "Add `like_docker: {}` under `x-bellows` to keep the volume, or first apply the app with `:ro` on this mount"
+        }
+        false => "Move those files away to keep the volume, or first apply the app without this mount",
+    };
     Some(format!(
-        "{} has the data of volume {}, and would become a read-only copy of local files. Move those files away to keep the volume, or first apply the app without this mount",
+        "{} has the data of volume {}, and would become a read-only copy of local files. {remedy}",
         mount.path, mount.name
     ))
 }

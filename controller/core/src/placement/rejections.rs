@@ -178,7 +178,10 @@ impl RejectedNodes {
         let first = self.named.first().map(|node| view.node_name(*node)).unwrap_or_default();
         let others = if self.count > 1 { ", and the same for the others" } else { "" };
         match filter {
-            Filter::NoFiles => "to move those files to another node, `bellows cordon` their node".to_owned(),
+            Filter::NoFiles => {
+                "to start elsewhere, `bellows cordon` their node: they are copied along, or given up if it is down"
+                    .to_owned()
+            }
             Filter::NoVolume => "`bellows volume move` moves them while their node runs".to_owned(),
             Filter::Architecture(architecture) => format!(
                 "provide the image for linux/{architecture} too, and run `bellows apply` with `--pull` or `--build`; or add an {} node",

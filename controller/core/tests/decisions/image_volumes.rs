@@ -137,16 +137,35 @@ fn several_replicas_need_a_choice() {
 fn a_new_volume_does_not_hide_one_that_was_added_for_the_image() {
     let mut cluster = cluster();
     cluster.accept(with_folders(app("db", 1), &["/data"]));
-    let named = |name: &str| {
+    let named = |name: &str, path: &str| {
         let mut spec = app("db", 1);
         spec.add_volume(
-            VolumeMount { name: name.to_owned(), path: "/data".to_owned(), ..Default::default() },
+            VolumeMount { name: name.to_owned(), path: path.to_owned(), ..Default::default() },
             Bytes(8 << 30),
         );
         with_folders(spec, &["/data"])
     };
-    refuse(&mut cluster, named("own"), "`name: db--data`");
-    cluster.accept(named("db--data"));
+    refuse(&mut cluster, named("own", "/data"), "`name: db--data`");
+    refuse(&mut cluster, named("own", "/data/uploads"), "fill own db:/data/uploads");
+    cluster.accept(named("db--data", "/data"));
+}
+
+#[test]
+fn replicas_share_a_folder_of_the_image_only_if_their_author_says_so() {
+    let mut cluster = cluster();
+    let shared = |folder: &str, assumed: &[&str]| {
+        let mut spec = app("db", 2);
+        let mount = VolumeMount { name: "d".to_owned(), path: "/data".to_owned(), shared: true, ..Default::default() };
+        spec.add_volume(mount, Bytes(1 << 30));
+        let mut request = with_folders(spec, &[folder]);
+        if let Request::Apply { apps, .. } = &mut request {
+            apps[0].assumed_shared = assumed.iter().map(|path| (*path).to_owned()).collect();
+        }
+        request
+    };
+    refuse(&mut cluster, shared("/data/base", &["/data"]), "would write to volume d at once");
+    cluster.accept(shared("/data", &[]));
+    cluster.accept(shared("/data", &["/data"]));
 }
 
 #[test]
@@ -192,7 +211,7 @@ fn no_command_stops_a_stored_app_before_it_can_get_its_volume() {
     let id = cluster.running(cluster.app("db"))[0];
     let node = cluster.core.view().node_name(cluster.core.view().locate(id).expect("it runs").1);
     let drain = Request::SetNodeState { node, state: NodeState::Draining { deadline: cluster.core.now() } };
-    for request in [revise("db", None), scale("db", 0), Request::RestartReplica { id }, drain] {
+    for request in [revise("db", None), scale("db", 0), scale("db", 2), Request::RestartReplica { id }, drain] {
         refuse(&mut cluster, request, "its files in /data needs version 0.5");
     }
     cluster.accept(revise("web", None));

@@ -174,6 +174,21 @@ fn a_service_returns_to_its_files_when_the_drain_is_cancelled_during_the_copy() 
 }
 
 #[test]
+fn only_a_running_service_leaves_its_files_on_a_lost_node_by_itself() {
+    for was_running in [true, false] {
+        let (mut cluster, home) = cluster();
+        deploy(&mut cluster, set_stopped(!was_running));
+        cluster.agents.get_mut(&home).expect("it joined").silent = true;
+        cluster.run(A_WHILE);
+        deploy(&mut cluster, set_stopped(false));
+        let elsewhere = |cluster: &TestCluster| nodes(cluster).iter().any(|node| *node != home);
+        assert_eq!(elsewhere(&cluster), was_running);
+        set_state(&mut cluster, home, NodeState::Cordoned);
+        assert!(elsewhere(&cluster));
+    }
+}
+
+#[test]
 fn a_new_leader_waits_for_the_replica_that_the_earlier_one_has_stopped() {
     let (mut cluster, _) = cluster();
     cluster.agents.values_mut().for_each(|agent| agent.stop_takes = A_WHILE);

@@ -92,8 +92,9 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
     // A database must not be overwritten by a later state of its source.
     let fill = fill_advice(draft, source);
     if is_writable && (is_data(source, target) || has_database(source)) {
-        return mount
-            .refuse(format!("{shown} has data, and changes to it cannot be kept; add `:ro` for a copy, or {fill}"));
+        return mount.refuse(format!(
+            "{shown} has data, which a later `apply` could overwrite; add `:ro` for a copy, or {fill}"
+        ));
     }
     let remedy = format!("mount single files, COPY it in a `build`, or {fill}");
     if has_secrets(draft, source) {

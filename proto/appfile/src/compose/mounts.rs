@@ -299,6 +299,10 @@ pub fn share_volumes(apps: &mut [Tree], inactive: &[Tree], findings: &mut Compos
     }
     for app in apps {
         let is_single = has_one_replica(app);
+        let is_unmarked = |volume: &&Tree| !volume.has("shared") && volume.scalar_at("read_only") != Some("true");
+        let unmarked = app.items_at("volumes").iter().filter(is_unmarked).filter(|_| !is_single && !is_job(app));
+        let paths: Vec<Tree> = unmarked.filter_map(|volume| volume.get("path").cloned()).collect();
+        paths.into_iter().for_each(|path| app.push("assumed_shared", path));
         let is_true = |mount: &Tree, field| mount.scalar_at(field) == Some("true");
         let mut may_overlap = app.items_at("host_folders").iter().any(|folder| is_true(folder, "writable"));
         for volume in app.children_at("volumes") {

@@ -87,7 +87,13 @@ impl AppSpec {
             template.like_docker.is_some() && template.main.limits.scratch_on_disk && template.before_release.is_none();
         let mut template = is_stored.then(|| template.clone())?;
         template.restarts = 0;
-        template.main.mounts.secrets.iter_mut().for_each(|secret| secret.fixed_version = 0);
+        let mounts = &mut template.main.mounts;
+        mounts.secrets.iter_mut().for_each(|secret| secret.fixed_version = 0);
+        // Docker sees only the path of a bind mount, whatever its files are and however they get there.
+        mounts.volumes.retain(|volume| mounts.files.iter().all(|file| file.path != volume.path));
+        for file in &mut mounts.files {
+            *file = super::files::FileMount { path: std::mem::take(&mut file.path), ..Default::default() };
+        }
         Some(Self { template, ..Self::default() })
     }
 

@@ -192,12 +192,12 @@ fn app_request(by: &ApiCall, app: AppToApply) -> Result<AppRequest, Status> {
     by.check(AccessTarget::App(&spec.tenant, &spec.name))?;
     check_size(&spec).map_err(|error| error.within("spec"))?;
     let default_memory = spec.default_memory;
-    let default_replicas = spec.default_replicas;
+    let (default_replicas, assumed_shared) = (spec.default_replicas, spec.assumed_shared.clone());
     let ports_without_protocol = spec.ports_without_protocol.iter().copied().collect();
     let spec: AppSpec = convert_required("spec", Some(spec))?;
     check_name("spec.image", spec.template.main.image.clone())?;
     let expected = app.expected_generation.map(Generation);
-    Ok(AppRequest { expected, default_memory, default_replicas, ports_without_protocol, ..spec.into() })
+    Ok(AppRequest { expected, default_memory, default_replicas, assumed_shared, ports_without_protocol, ..spec.into() })
 }
 
 fn admitted_state(known: Option<&App>, app: &AdmittedApp) -> AppChanged {

@@ -88,7 +88,7 @@ fn one_line_makes_a_service_elastic() {
             ),
             (&with("    build: app"), &["{port: 5000, protocol: http}"]),
             (&with("    command: serve -b 0.0.0.0:81\n    healthcheck: {test: 'true'}"), &["startup", "tcp: 81"]),
-            (&with("    expose: [80]\n    volumes: [/a]"), &["shared: true", "!recreate"]),
+            (&with("    expose: [80]\n    volumes: [/a]"), &["shared: true", "assumed_shared: [/a]", "!recreate"]),
             ("build: app\n    x-bellows: {policy: {max: 2, cpu: {target: 60%}}}", &["!\nports"]),
         ],
     );
