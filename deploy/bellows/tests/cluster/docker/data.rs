@@ -149,7 +149,7 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
         assert!(applied.status.success(), "{applied:?}");
     };
     apply();
-    assert_eq!(shell(cli, "shop-web", "echo kept >/tmp/own"), "");
+    assert_eq!(shell(cli, "shop-web", "echo kept >/own"), "");
     let outside = project.path("outside");
     fs::create_dir(&outside).expect("writable");
     let script = format!(
@@ -171,7 +171,7 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
     let list =
         "cd /conf; echo $(busybox grep -r . .both* * | busybox sed -E 's/-[0-9a-f]{16}:/-RANDOM:/' | busybox sort)";
     assert_eq!([shell(cli, "shop-web", list).trim(), shell(cli, "shop-reader", list).trim()], [expected; 2]);
-    assert_eq!(shell(cli, "shop-web", "cat /tmp/own"), "kept\n");
+    assert_eq!(shell(cli, "shop-web", "cat /own"), "kept\n");
     assert_eq!(outside.read_dir().expect("readable").count(), 0, "the service's link was followed");
     project.cluster.end();
 }
