@@ -147,7 +147,20 @@ impl<'a> ClusterView<'a> {
             let split = home.map(|home| self.split_message(&key, record.node, home));
             self.data_obstacle(&key, record).or(split).or_else(|| self.writer_obstacle(app, spec, &key, record.node))
         };
-        volume_keys(spec).find_map(obstacle)
+        volume_keys(spec).find_map(obstacle).or_else(|| self.forgotten_volume(spec))
+    }
+
+    /// A restored spec may be older than the volume that has got the files of its image's `VOLUME`.
+    fn forgotten_volume(&self, spec: &AppSpec) -> Option<String> {
+        let prefix = (self.model.incarnation > 1).then(|| format!("{}/{}--", spec.tenant, spec.name))?;
+        let is_forgotten = |key: &&String| {
+            !self.model.volumes.contains_key(*key)
+                && self.state.volumes.active_files(key).any(|(node, file)| self.orphaned_file(node, file).is_some())
+        };
+        let key = self.state.volumes.keys_from(&prefix).find(is_forgotten)?;
+        Some(format!(
+            "a node has its volume {key}, which the restored backup lacks; adopt or remove it (`bellows orphan ls`)"
+        ))
     }
 
     fn split_message(&self, key: &str, node: NodeId, home: NodeId) -> String {

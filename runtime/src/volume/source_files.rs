@@ -155,8 +155,13 @@ impl OpenVolume {
         if matches!(entry.kind, SourceKind::Folder) {
             return provide_folder(&parent, name, entry.mode, entry.owner).map(drop);
         }
+        let found = content_of(&parent, name)?;
+        // A new mode alone is no reason to undo what a container did.
+        if known[0] == known[1] && found.as_deref() != known[1] {
+            return Ok(());
+        }
         entry.write_unfinished(&parent)?;
-        if content_of(&parent, name)?.is_some_and(|found| found == FOLDER || !known.contains(&Some(&found))) {
+        if found.is_some_and(|found| found == FOLDER || !known.contains(&Some(&found))) {
             set_aside(&parent, name)?;
         }
         Ok(rustix::fs::renameat(&parent, UNFINISHED, &parent, *name)?)

@@ -39,16 +39,15 @@ pub fn node_with_files(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Op
     }
 }
 
-/// Returns the lost node with the files of a service that was not running there. Its start waits until an operator
-/// gives that node up, because the files would be deleted when the node returns.
+/// Returns the lost node with the files of a service that was not running there. Its start waits until that node
+/// is back or removed, because the files would be deleted when the node returns.
 fn awaited_node(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Option<NodeId> {
     let layer = layer_of(view, app, spec).filter(|_| view.wanted(app) <= 1)?;
     if view.replicas_of(app).any(|(_, replica)| view.is_gone(replica.node)) {
         return None;
     }
     let files = view.state.volumes.layers_of(app).filter(|(file, _)| file.layer == layer);
-    let (_, node) = files.max_by_key(|(file, _)| file.precedence())?;
-    (out_of_service(view, node, spec) == Some(Filter::NotUp)).then_some(node)
+    files.max_by_key(|(file, _)| file.precedence()).map(|(_, node)| node)
 }
 
 /// Returns the node from which the service's files must be copied before its only replica can start.

@@ -179,7 +179,7 @@ impl RejectedNodes {
         let others = if self.count > 1 { ", and the same for the others" } else { "" };
         match filter {
             Filter::NoFiles => {
-                "to start elsewhere, `bellows cordon` their node: they are copied along, or given up if it is down"
+                "`bellows cordon` their node to move them. If it is gone for good, `bellows node rm` gives them up"
                     .to_owned()
             }
             Filter::NoVolume => "`bellows volume move` moves them while their node runs".to_owned(),

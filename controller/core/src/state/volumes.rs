@@ -102,6 +102,11 @@ impl VolumeStatus {
         holders.flat_map(|(node, positions)| positions.iter().map(|at| (*node, &self.disks[node].files[*at])))
     }
 
+    /// Returns the keys of reported files that begin with `prefix`.
+    pub fn keys_from<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
+        self.holders.range(prefix.to_owned()..).map(|(key, _)| key).take_while(move |key| key.starts_with(prefix))
+    }
+
     pub fn file(&self, key: &str, node: NodeId, generation: VolumeGeneration) -> Option<&HeldVolume> {
         self.files(key).find(|(at, file)| (*at, file.label.generation) == (node, generation)).map(|(_, file)| file)
     }

@@ -256,6 +256,20 @@ fn a_volume_that_moves_to_another_path_gets_the_files_of_the_earlier_one() {
 }
 
 #[test]
+fn an_app_from_an_older_backup_does_not_start_without_the_volume_that_it_has_got_since() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(app("wiki", 1)));
+    let copy = (cluster.core.applied(), cluster.core.model().clone());
+    complete(&mut cluster, "wiki");
+    deploy(&mut cluster, scale("wiki", 0));
+    create_volume(&mut cluster);
+
+    crate::restored::restore(&mut cluster, &copy, Config { restored: true, ..Config::default() });
+    cluster.run(A_WHILE);
+    assert_eq!(cluster.running(cluster.app("wiki")), []);
+}
+
+#[test]
 fn a_larger_stored_app_that_shrinks_to_one_replica_keeps_its_files() {
     let mut cluster = cluster();
     deploy(&mut cluster, apply(app("wiki", 2)));

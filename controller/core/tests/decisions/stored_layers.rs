@@ -183,7 +183,10 @@ fn only_a_running_service_leaves_its_files_on_a_lost_node_by_itself() {
         deploy(&mut cluster, set_stopped(false));
         let elsewhere = |cluster: &TestCluster| nodes(cluster).iter().any(|node| *node != home);
         assert_eq!(elsewhere(&cluster), was_running);
-        set_state(&mut cluster, home, NodeState::Cordoned);
+        drain(&mut cluster, home);
+        assert_eq!(elsewhere(&cluster), was_running);
+        let node = cluster.core.model().node_name(home).into_owned();
+        deploy(&mut cluster, Request::RemoveNode { node });
         assert!(elsewhere(&cluster));
     }
 }

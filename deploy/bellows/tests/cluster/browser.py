@@ -167,7 +167,7 @@ def check_charts(browser: Browser, load: Load) -> None:
 
     def has_scaled():
         lines = charts().get("chart-replicas", {}).get("lines")
-        return lines and max(lines["ready"]) > 1 and max(filter(None, lines["request rate ÷ target"]), default=0) > 1
+        return lines and max(filter(None, lines["ready"]), default=0) > 1 and max(filter(None, lines["request rate ÷ target"]), default=0) > 1
 
     browser.open(SHOP)
     until("the first chart shows the signal and the replicas for it", has_scaled)

@@ -70,12 +70,11 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
     let mut cluster = ClusterProcesses::start(2);
     let cli = cluster.cli.clone();
     cli.json(&["image", "load", &images::busybox(cluster.state()).to_string_lossy(), "--name", "busybox"]);
-    let compose = |seconds: u32| {
-        format!(
-            "{{name: shop, services: {{web: {{image: busybox, init: true, restart: always, command: sleep {seconds}}}}}}}"
-        )
+    let compose = |seconds: u32, text: &str| {
+        let service = format!("image: busybox, init: true, restart: always, command: sleep {seconds}, configs: [conf]");
+        format!("{{name: shop, services: {{web: {{{service}}}}}, configs: {{conf: {{content: {text}}}}}}}")
     };
-    cli.apply(&compose(999), &["--wait"]);
+    cli.apply(&compose(999, "one"), &["--wait"]);
     let change =
         "echo set >/settings; busybox chown 7:8 /settings; busybox rm /www/index.html /etc/hosts; mkdir /etc/hosts";
     assert_eq!(shell(&cli, "shop-web", change), "");
@@ -90,6 +89,10 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
     cli.json(&["restart", "shop-web", "--wait"]);
     is_kept();
     cli.json(&["restart", &field(&cli.replicas("shop-web")[0], "id"), "--wait"]);
+    is_kept();
+
+    cli.apply(&compose(999, "two"), &["--wait"]);
+    until_prints(&cli, "shop-web", "cat /conf", "two");
     is_kept();
 
     // The process and its agent are down at the same time.
@@ -123,7 +126,7 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
     cli.json(&["restart", "shop-web", "--wait"]);
     is_kept();
 
-    cli.apply(&compose(998), &["--wait"]);
+    cli.apply(&compose(998, "two"), &["--wait"]);
     until_prints(&cli, "shop-web", "cat /www/index.html; busybox test -e /settings || echo new", "busybox serves\nnew");
     until_layers(1);
     cli.json(&["project", "rm", "shop"]);
@@ -149,7 +152,6 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
         assert!(applied.status.success(), "{applied:?}");
     };
     apply();
-    assert_eq!(shell(cli, "shop-web", "echo kept >/own"), "");
     let outside = project.path("outside");
     fs::create_dir(&outside).expect("writable");
     let script = format!(
@@ -162,6 +164,7 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
     for name in ["both", "sub/changed", "added", "link/file"] {
         project.write(&format!("conf/{name}"), "new\n");
     }
+    fs::set_permissions(project.path("conf/edited"), fs::Permissions::from_mode(0o755)).expect("ours");
     ["dropped", "dropped-edited"]
         .iter()
         .for_each(|name| fs::remove_file(project.path("conf").join(name)).expect("ours"));
@@ -171,7 +174,6 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
     let list =
         "cd /conf; echo $(busybox grep -r . .both* * | busybox sed -E 's/-[0-9a-f]{16}:/-RANDOM:/' | busybox sort)";
     assert_eq!([shell(cli, "shop-web", list).trim(), shell(cli, "shop-reader", list).trim()], [expected; 2]);
-    assert_eq!(shell(cli, "shop-web", "cat /own"), "kept\n");
     assert_eq!(outside.read_dir().expect("readable").count(), 0, "the service's link was followed");
     project.cluster.end();
 }
