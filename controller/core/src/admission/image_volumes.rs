@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, OnNewImage, VolumeMount, is_within};
 use bellows_types::app::names::{dashed, shortened};
-use bellows_types::{AppSpec, Bytes, NodeId};
+use bellows_types::{AppSpec, Bytes, NodeId, RevisionNumber};
 
 use super::upgrade::require_latest;
 use crate::context::ClusterView;
@@ -226,24 +226,33 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
     require_latest(view.model, &format!("keeping the files of {} in a volume", first.path))?;
 
     // The last good revision runs again if the new one cannot start, and must find its files then.
-    let mut revisions = BTreeMap::new();
-    for revision in app.history().into_iter().filter(|one| one.spec.job().is_none() && one.spec.most_replicas() <= 1) {
-        let mut earlier = *revision.spec.clone();
+    let revisions = completed_revisions(view, app, |earlier| {
         for (_, mount) in &needed {
-            if !earlier.declares_folder(&mount.path) && earlier.volumes().iter().all(|one| one.name != mount.name) {
-                let mount = VolumeMount { on_new_image: OnNewImage::Keep, ..(*mount).clone() };
+            let is_free =
+                !earlier.declares_folder(&mount.path) && earlier.volumes().iter().all(|one| one.name != mount.name);
+            if is_free && earlier.most_replicas() <= 1 {
                 let size = spec.volume_size(&mount.name);
-                earlier.add_volume(mount, size);
+                earlier.add_volume(VolumeMount { on_new_image: OnNewImage::Keep, ..(*mount).clone() }, size);
             }
         }
-        if earlier != *revision.spec {
-            let digest = (view.rules.spec_digest)(&earlier);
-            revisions.insert(revision.number, AppDeclaration { spec: Box::new(earlier), digest, expected: None });
-        }
-    }
+    });
     let volumes =
         needed.into_iter().map(|(key, mount)| (key, (node, UnsavedFolder::of(app.id, spec, mount)))).collect();
     Ok(Some(KeptFiles { app: app.id, generation: app.generation, revisions, volumes }))
+}
+
+/// Returns the kept revisions of a service that `complete` changes.
+pub(super) fn completed_revisions(
+    view: &ClusterView<'_>,
+    app: &App,
+    complete: impl Fn(&mut AppSpec),
+) -> BTreeMap<RevisionNumber, AppDeclaration> {
+    let changed = app.history().into_iter().filter(|revision| revision.spec.job().is_none()).filter_map(|revision| {
+        let mut spec = *revision.spec.clone();
+        complete(&mut spec);
+        (spec != *revision.spec).then(|| (revision.number, super::apps::declaration(view, spec, None)))
+    });
+    changed.collect()
 }
 
 /// Returns the spec without the declarations of folders whose files are in the replica's layer.

@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use bellows_types::app::mounts::SecretMount;
 use bellows_types::{AppId, AppSpec, Generation, NodeId};
 
-use super::apps::declaration;
-use super::image_volumes::{names_of_stored, node_of_oldest_replica, undeclared, volume_for};
+use super::image_volumes::{completed_revisions, names_of_stored, node_of_oldest_replica, undeclared, volume_for};
 use super::nodes_for_volumes::VolumePlanner;
 use super::upgrade::require_latest;
 use super::{AdmittedAction, AdmittedRequest};
@@ -37,13 +36,7 @@ pub(super) fn complete(
     let is_single = is_single(app);
 
     let missing = undeclared(&app.current.spec, folders);
-    let mut revisions = BTreeMap::new();
-    for revision in app.history().into_iter().filter(|revision| revision.spec.job().is_none()) {
-        let spec = completed(view, &revision.spec, &missing, is_single);
-        if spec != *revision.spec {
-            revisions.insert(revision.number, declaration(view, spec, None));
-        }
-    }
+    let revisions = completed_revisions(view, app, |spec| *spec = completed(view, spec, &missing, is_single));
     let spec = completed(view, &app.current.spec, &missing, is_single);
     let nodes = place_volumes(view, app, &spec)?;
     let placed = |(key, mount)| nodes.get(&key).map(|node| (key, (*node, UnsavedFolder::of(id, &spec, mount))));
