@@ -14,7 +14,7 @@ use bellows_registry::blocking;
 use bellows_runtime::mount_spec::{
     ContainerMount, MountSource, MountedEntry, MountedEntryKind, MountedFile, MountedFolder, VolumeMountOptions,
 };
-use bellows_runtime::volume::{OpenVolume, SourceFolder};
+use bellows_runtime::volume::{OpenVolume, SourceFolder, owner_in_image};
 use bellows_runtime::{ContainerId, ContainerSpec};
 use bellows_types::app::mounts::{SECRETS_FOLDER, fill_template};
 use bellows_types::error_chain;
@@ -64,7 +64,8 @@ impl ReplicaMounts {
                 self.volumes.claim(replica, &app.tenant, volume).map_err(|error| failed(volume, &error))?;
             if let Some(source) = mounts.files.iter().find(|file| is_source(file, volume)) {
                 let (entries, (uid, gid)) = (folder_entries(source), owner(&source.owner)?);
-                let updated = mount.update_from(SourceFolder::Entries(&entries), &app.name, (uid.into(), gid.into()));
+                let updated = writer(image, volume, (uid.into(), gid.into()))
+                    .and_then(|owner| mount.update_from(SourceFolder::Entries(&entries), &app.name, owner));
                 updated.map_err(|error| failed(volume, &error))?;
             }
             follow_image(&mount, volume, app, image, user)?;
@@ -161,6 +162,12 @@ fn failed(volume: &VolumeMount, error: &(dyn std::error::Error + 'static)) -> La
     LaunchFailure::Transient(format!("volume {}: {}", volume.name, error_chain(error)))
 }
 
+/// Returns the owner of a volume that follows a folder. Root can write there in any case, but the user that it becomes cannot.
+fn writer(image: &Image, volume: &VolumeMount, user: (u32, u32)) -> std::io::Result<(u32, u32)> {
+    let of_image = if user.0 == 0 { owner_in_image(&image.root, Path::new(&volume.path))? } else { None };
+    Ok(of_image.unwrap_or(user))
+}
+
 /// Carries out `on_new_image`. `user` gets a volume that is filled now.
 fn follow_image(
     mount: &OpenVolume,
@@ -173,9 +180,9 @@ fn follow_image(
     let would_hide = match volume.on_new_image() {
         OnNewImage::Unspecified => Ok(false),
         OnNewImage::Stop => mount.hides_files_of(root, id, path),
-        OnNewImage::Update => {
-            mount.update_from(SourceFolder::Image { root, id, path }, &app.name, user).map(|()| false)
-        }
+        OnNewImage::Update => writer(image, volume, user)
+            .and_then(|owner| mount.update_from(SourceFolder::Image { root, id, path }, &app.name, owner))
+            .map(|()| false),
     };
     if !would_hide.map_err(|error| failed(volume, &error))? {
         return Ok(());

@@ -41,7 +41,7 @@ use rustix::mount::MountAttrFlags;
 pub use self::health::{FileSystemUsage, VolumeHealth, inspect};
 pub use self::offline::{UnmountedVolume, format};
 pub use self::programs::missing_requirement;
-pub use self::source_files::SourceFolder;
+pub use self::source_files::{SourceFolder, owner_in_image};
 pub use self::space::{allocate, reserve};
 pub use self::stopped_root::{FolderToSave, StoppedRoot};
 pub use self::stored_layer::format_layer;

@@ -1,5 +1,6 @@
 //! Decides what a bind mount becomes. The project's folder is not on the nodes, so it cannot be mounted.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bellows_proto::types::FileMount;
@@ -152,6 +153,16 @@ pub fn written_sources(service: &Tree) -> impl Iterator<Item = PathBuf> {
         follows_docker && mount.scalar_at("type") == Some("bind") && matches!(is_set(mount, "read_only"), Ok(false))
     };
     service.items_at("volumes").iter().filter(is_written).filter_map(|mount| mount.get("source")).flat_map(Tree::path)
+}
+
+/// Returns `UID:GID` if the folder or a direct subfolder was given to another user, so that a service can write there.
+pub fn chosen_owner(draft: &AppDraft<'_>, source: &Path) -> Option<String> {
+    let usual = draft.project.model.file.folder.metadata().ok()?.uid();
+    let entries = source.read_dir().ok()?.flatten().flat_map(|entry| entry.metadata());
+    let folders = source.metadata().into_iter().chain(entries).filter(std::fs::Metadata::is_dir);
+    let owners = folders.filter_map(|folder| u16::try_from(folder.uid()).ok().zip(u16::try_from(folder.gid()).ok()));
+    let (user, group) = owners.filter(|(user, _)| ![0, usual].contains(&u32::from(*user))).min()?;
+    Some(format!("{user}:{group}"))
 }
 
 fn fill_advice(draft: &AppDraft<'_>, source: &Path) -> String {

@@ -74,7 +74,7 @@ pub fn can_add_layer(draft: &AppDraft<'_>, source: &Path, target: &str) -> bool 
 }
 
 /// Replaces `image` by a build that copies a file or a folder onto that image.
-pub fn add_layer(draft: &mut AppDraft<'_>, mount: &Tree, source: &Path, target: &str) {
+pub fn add_layer(draft: &mut AppDraft<'_>, mount: &Tree, source: &Path, target: &str, owner: Option<&str>) {
     let (folder, name) = match source.parent().zip(source.file_name()).filter(|_| !source.is_dir()) {
         Some((folder, name)) => (folder, name.to_string_lossy()),
         None => (source, ".".into()),
@@ -90,7 +90,8 @@ pub fn add_layer(draft: &mut AppDraft<'_>, mount: &Tree, source: &Path, target: 
     draft.added_layers += 1;
     let context = format!("mount{}", draft.added_layers);
     let before = draft.app.scalar_at("build.dockerfile_inline").unwrap_or_default();
-    let dockerfile = format!("{before}COPY --from={context} {}\n", json!([name, target]));
+    let chown = owner.map(|owner| format!("--chown={owner} ")).unwrap_or_default();
+    let dockerfile = format!("{before}COPY --from={context} {chown}{}\n", json!([name, target]));
     draft.app.set("build.dockerfile_inline", mount.holding(dockerfile));
     draft.app.set(&format!("build.contexts.{context}"), mount.holding(folder));
 }

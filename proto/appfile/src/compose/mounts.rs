@@ -142,7 +142,7 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
                 &shown,
                 "is large, so it is built into the image, which needs buildah, podman or Docker; writes to it are not kept",
             );
-            super::build::add_layer(draft, mount, &source, path);
+            super::build::add_layer(draft, mount, &source, path, None);
         }
         BindTranslation::NodeFolder => {
             let source = source.display().to_string();
@@ -178,17 +178,20 @@ fn add_volume_files(
     path: &str,
 ) -> ComposeResult {
     let source = mount.require("source")?.path()?;
+    let owner = bind_mounts::chosen_owner(draft, &source);
     match files {
         VolumeFiles::None => drop(draft.objects.data_folders.insert(source)),
         VolumeFiles::Copy { bytes } => {
             draft.copied_bytes += bytes;
-            draft.app.push("files", mount.holding(json!({ "path": path, "from": draft.project.shown(&source) })));
+            let mut file = mount.holding(json!({ "path": path, "from": draft.project.shown(&source) }));
+            owner.into_iter().for_each(|owner| file.set_default("owner", owner));
+            draft.app.push("files", file);
         }
         VolumeFiles::InImage => volume.set_default("on_new_image", "update"),
         VolumeFiles::ImageLayer => {
             let text = "is large, so its files travel in the image, which needs buildah, podman or Docker";
             draft.findings.note_with(Consequence::Information, mount, &draft.project.shown(&source), text);
-            super::build::add_layer(draft, mount, &source, path);
+            super::build::add_layer(draft, mount, &source, path, owner.as_deref());
             volume.set_default("on_new_image", "update");
         }
     }
