@@ -239,11 +239,12 @@ impl<'g> DeployedProject<'g> {
 
         let mut found = BTreeMap::new();
         for Volume { name, apps: users, .. } in volumes {
-            // Only a project's volumes have two dashes after its name.
             let rest = name.strip_prefix(&prefix);
             if mounted.contains(&*name) || rest.is_some_and(|rest| rest.starts_with('-')) {
+                // An app with the project's name has `NAME--PATH`. A service has `PROJECT--SERVICE--PATH`.
+                let is_of_project = rest.is_some_and(|rest| mounted.contains(&*name) || rest.contains("--"));
                 let is_own =
-                    rest.is_some() && !external.contains(&*name) && users.iter().all(|app| apps.contains(&**app));
+                    is_of_project && !external.contains(&*name) && users.iter().all(|app| apps.contains(&**app));
                 found.insert(name, deletes && is_own);
             }
         }
