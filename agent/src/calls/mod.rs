@@ -190,6 +190,7 @@ impl CallServer {
             Some(Body::Stats(call)) => self.stats(call, caller.split().0).await.map_err(CallError::from),
             Some(Body::Volume(call)) => self.volume(call, caller).await,
             Some(Body::DeleteLayer(layer)) => self.delete_layer(layer).await,
+            Some(Body::RankLayer(layer)) => self.rank_layer(layer).await,
             Some(Body::SendLayer(layer)) => self.send_layer(layer, caller).await,
             Some(Body::ReceiveLayer(layer)) => self.receive_layer(layer, caller).await,
             Some(Body::Prune(_)) => send_report(self.images.collect(Duration::ZERO).await, caller).await,

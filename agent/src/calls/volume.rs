@@ -88,6 +88,16 @@ impl CallServer {
         Ok(blocking(move || mounts.delete_layer(layer.try_into()?)).await?)
     }
 
+    pub(super) async fn rank_layer(&self, layer: wire::HeldLayer) -> Result<(), CallError> {
+        let mounts = self.mounts.clone();
+        let work = move || {
+            let layer = HeldLayer::try_from(layer)?;
+            mounts.unmount_layer(layer)?;
+            mounts.volumes.rank_layer(layer)
+        };
+        Ok(blocking(work).await?)
+    }
+
     pub(super) async fn send_layer(&self, layer: wire::HeldLayer, caller: Caller) -> Result<(), CallError> {
         let mounts = self.mounts.clone();
         let work = move |CallStreams { output, cancellation, .. }| {

@@ -38,7 +38,7 @@ impl ReplicaMounts {
         Ok(claimed.map(|layer| layer.file))
     }
 
-    /// Makes a layer's file complete and unmounts it, so that it can be sent to another node.
+    /// Makes a layer's file complete and unmounts it, so that it can be renamed or sent to another node.
     pub(crate) fn unmount_layer(&self, name: HeldLayer) -> Result<(), VolumeError> {
         self.store_again(name.layer.app, None)?;
         self.containers.delete_files(name.last);

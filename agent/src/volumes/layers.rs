@@ -1,7 +1,7 @@
 //! The stored layers of services that follow Docker. The leader decides when they are deleted.
 //!
-//! A file in `layers` is called `APP.DIGEST.FIRST.LAST`, after the replicas that have used it. A replica takes over the
-//! oldest file of its template that no live replica has, or else gets an empty one.
+//! A file in `layers` is called `APP.DIGEST.FIRST.LAST.RANK`, after the fields of [`HeldLayer`]. A replica takes over the
+//! free file of its template that has the highest precedence, or else gets an empty one.
 
 use std::io::{Read, Write};
 use std::path::PathBuf;
@@ -43,7 +43,7 @@ impl VolumeStore {
         let is_free = |name: &HeldLayer| name.last == replica || !state.layer_users.contains_key(&name.last);
         let free = self.stored_layers()?.into_iter().filter(|name| name.layer == layer && is_free(name));
         let found = free.max_by_key(|name| (name.last == replica, name.precedence()));
-        let file = self.layer_path(HeldLayer { layer, first: found.map_or(replica, |old| old.first), last: replica });
+        let file = self.layer_path(HeldLayer { last: replica, ..found.unwrap_or(HeldLayer::new(layer, replica)) });
         let taken = found.filter(|old| old.last != replica);
         if let Some(old) = taken.map(|old| self.layer_path(old)) {
             fs::rename(&old, &file).map_err(failed_to("rename", &old))?;
@@ -88,6 +88,18 @@ impl VolumeStore {
         Ok(())
     }
 
+    /// Gives an unused file the rank in `name`.
+    pub(crate) fn rank_layer(&self, name: HeldLayer) -> Result<(), VolumeError> {
+        let mut state = self.state();
+        let new = self.unused_layer(&state, name)?;
+        let found = self.stored_layers()?.into_iter().find(|old| HeldLayer { rank: name.rank, ..*old } == name);
+        let old = self.layer_path(found.unwrap_or(name));
+        fs::rename(&old, new).map_err(failed_to("rename", &old))?;
+        self.publish(&mut state);
+        drop(state);
+        sync_folder(&self.layer_folder())
+    }
+
     /// Writes the used blocks of a file, after its last mount has gone.
     pub(crate) fn send_layer(
         &self,
@@ -120,7 +132,7 @@ impl VolumeStore {
         file.persist(&path).map_err(|failure| failed_to("create", &path)(failure.error))?;
         sync_folder(&self.layer_folder())?;
         self.publish(&mut self.state());
-        let is_earlier = |other: &HeldLayer| other.first == name.first && other.last < name.last;
+        let is_earlier = |other: &HeldLayer| other.is_same_file(&name) && other.last < name.last;
         self.stored_layers()?.into_iter().filter(is_earlier).try_for_each(|other| self.delete_layer(other))
     }
 
@@ -135,8 +147,8 @@ impl VolumeStore {
         self.folder.with_file_name("layers")
     }
 
-    fn layer_path(&self, HeldLayer { layer, first, last }: HeldLayer) -> PathBuf {
-        self.layer_folder().join(format!("{}.{}.{first}.{last}", layer.app.0, hex::encode(layer.digest.0)))
+    fn layer_path(&self, HeldLayer { layer, first, last, rank }: HeldLayer) -> PathBuf {
+        self.layer_folder().join(format!("{}.{}.{first}.{last}.{rank}", layer.app.0, hex::encode(layer.digest.0)))
     }
 
     pub(super) fn stored_layers(&self) -> Result<Vec<HeldLayer>, VolumeError> {
@@ -173,8 +185,8 @@ fn layer_of(app: AppId, spec: &AppSpec) -> Result<Option<StoredLayer>, VolumeErr
 }
 
 fn parse_name(name: &str) -> Option<HeldLayer> {
-    let [app, digest, first, last] = name.split('.').collect::<Vec<_>>()[..] else { return None };
+    let [app, digest, first, last, rank] = name.split('.').collect::<Vec<_>>()[..] else { return None };
     let digest = SpecDigest(hex::decode(digest).ok()?.try_into().ok()?);
     let layer = StoredLayer { app: AppId(app.parse().ok()?), digest };
-    Some(HeldLayer { layer, first: first.parse().ok()?, last: last.parse().ok()? })
+    Some(HeldLayer { layer, first: first.parse().ok()?, last: last.parse().ok()?, rank: rank.parse().ok()? })
 }

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::reason::count;
-use bellows_types::volume::{HeldVolume, VolumeFileState};
+use bellows_types::volume::{HeldLayer, HeldVolume, VolumeFileState};
 use bellows_types::{AppId, AppSpec, NodeId, RevisionNumber, Timestamp, VolumeGeneration};
 
 use crate::context::ClusterView;
 use crate::model::command::{Refusal, UnknownNode};
 use crate::model::volumes::VolumeFile;
+use crate::placement::layers::{first_file, layer_of, services_with_files};
 use crate::state::replica::{OwnershipStatus, Replica};
 
 /// Programs see these names in snake case, so they must not change.
@@ -21,7 +22,7 @@ pub enum OrphanKind {
     Volume,
     /// Newer data of a recorded volume.
     Move,
-    /// Older data of a recorded volume.
+    /// Older data of a recorded volume, or files that a service has left.
     Replaced,
     Node,
 }
@@ -46,6 +47,7 @@ pub enum OrphanSubject<'a> {
         spec: Option<&'a AppSpec>,
     },
     File(NodeId, &'a HeldVolume),
+    Layer(NodeId, HeldLayer),
     Node(&'a UnknownNode),
 }
 
@@ -64,7 +66,7 @@ impl Orphan<'_> {
     pub fn generation(&self) -> Option<VolumeGeneration> {
         match self.subject {
             OrphanSubject::File(_, file) => Some(file.label.generation),
-            OrphanSubject::Replicas { .. } | OrphanSubject::Node(_) => None,
+            OrphanSubject::Replicas { .. } | OrphanSubject::Layer(..) | OrphanSubject::Node(_) => None,
         }
     }
 }
@@ -73,8 +75,9 @@ impl<'a> ClusterView<'a> {
     /// Returns all of them, by id.
     pub fn orphans(&self) -> Vec<Orphan<'a>> {
         let files = self.state.volumes.all_files().filter_map(|(node, file)| self.orphaned_file(node, file));
+        let layers = self.state.volumes.all_layers().filter_map(|(file, node)| self.orphaned_layer(node, file));
         let nodes = self.state.unknown_nodes.values().map(orphaned_node);
-        let mut all: Vec<_> = self.orphaned_replicas().into_iter().chain(files).chain(nodes).collect();
+        let mut all: Vec<_> = self.orphaned_replicas().into_iter().chain(files).chain(layers).chain(nodes).collect();
         all.sort_by(|one, other| one.id.cmp(&other.id));
         all
     }
@@ -106,6 +109,34 @@ impl<'a> ClusterView<'a> {
         };
         let kept = files.filter(counts);
         self.model.volumes_on(node).chain(kept.map(|file| &file.label.key)).cloned().collect()
+    }
+
+    /// Returns the keys of the services that would lose their stored layer with a node.
+    pub fn services_stranded_with(&self, node: NodeId) -> Vec<String> {
+        let specs = services_with_files(self, node).map(|app| &app.current.spec);
+        specs.map(|spec| format!("{}/{}", spec.tenant, spec.name)).collect()
+    }
+
+    /// Lists a file that a stand-in or a further replica has written, and that the service does not return to.
+    fn orphaned_layer(&self, node: NodeId, file: HeldLayer) -> Option<Orphan<'a>> {
+        let (own, _) = first_file(self, file.layer, |_| true)?;
+        let app = self.model.apps.get(&file.layer.app).filter(|_| !own.is_same_file(&file))?;
+        let spec = &app.serving().spec;
+        if self.state.replicas.get(file.last).is_some() || layer_of(self, app.id, spec) != Some(file.layer) {
+            return None;
+        }
+        let (kind, name) = (OrphanKind::Replaced, self.node_name(node).into_owned());
+        Some(Orphan {
+            id: format!("{}/{}/{}/{name}/{}", kind.name(), spec.tenant, spec.name, file.last),
+            kind,
+            subject: OrphanSubject::Layer(node, file),
+            nodes: [name].into(),
+            description: format!(
+                "what replica {} has written outside volumes; it is kept until the service is changed or removed",
+                file.last
+            ),
+            expires: None,
+        })
     }
 
     fn orphaned_replicas(&self) -> Vec<Orphan<'a>> {

@@ -304,6 +304,10 @@ fn carry_out(ctx: &mut LeaderContext<'_>, token: Token, by: &str, key: String, a
             ctx.state.apps.entry(app).or_default().image_folders = folders;
             Outcome::Done
         }
+        AdmittedAction::ChangeLayer(task) => {
+            ctx.start_task(task);
+            Outcome::Done
+        }
         AdmittedAction::DeleteFile(node, label, state) => {
             ctx.state.volumes.delete(node, label, state);
             Outcome::Done

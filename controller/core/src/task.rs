@@ -33,6 +33,11 @@ pub enum Task {
         node: NodeId,
         layer: HeldLayer,
     },
+    /// Gives a stored layer that no replica uses the rank in its name.
+    RankLayer {
+        node: NodeId,
+        layer: HeldLayer,
+    },
     /// Copies a stored layer that no replica uses.
     CopyLayer {
         from: NodeId,

@@ -4,7 +4,7 @@ use bellows_client::EXPIRY_WARNING_MS;
 use bellows_core::Core;
 use bellows_core::model::grant::Grant;
 use bellows_core::model::with_tenant_flag;
-use bellows_core::orphans::Orphan;
+use bellows_core::orphans::{Orphan, OrphanSubject};
 use bellows_core::state::node::Liveness;
 use bellows_core::view::trouble::TroubleKind;
 use bellows_dashboard::read_rows;
@@ -160,14 +160,10 @@ fn of_data(core: &Core) -> Vec<ClusterProblem> {
     let unused = core.view().volumes().into_iter().filter(|volume| volume.apps.is_empty());
     let volumes = unused.filter_map(|volume| Some(problem("volume", &volume.key, cause_and_remedy(&volume.problem?))));
     let orphans = core.view().cluster().map(|cluster| cluster.orphans()).unwrap_or_default();
-    let undecided =
-        orphans.into_iter().filter(|orphan| orphan.expires.is_none()).map(|Orphan { id, description, .. }| {
-            problem(
-                "orphan",
-                &id,
-                (description, format!("run `bellows orphan adopt {id}` or `bellows orphan rm {id}`")),
-            )
-        });
+    let stays = |orphan: &Orphan<'_>| orphan.expires.is_none() && !matches!(orphan.subject, OrphanSubject::Layer(..));
+    let undecided = orphans.into_iter().filter(stays).map(|Orphan { id, description, .. }| {
+        problem("orphan", &id, (description, format!("run `bellows orphan adopt {id}` or `bellows orphan rm {id}`")))
+    });
     volumes.chain(undecided).collect()
 }
 

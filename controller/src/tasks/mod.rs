@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 pub(crate) use uploads::{DataStream, Uploads};
 pub(crate) use volumes::size_of;
 
-use crate::calls::CallHub;
+use crate::calls::{CallBody, CallHub};
 use crate::certificates::{CertificateHub, read_secrets, run_acme_step};
 use crate::driver::{Handle, TaskOrder};
 use crate::group::GroupService;
@@ -62,7 +62,8 @@ impl TaskRunner {
     async fn complete(self, id: TaskId, task: Task) -> TaskId {
         let result = match task {
             Task::Volume { node, label, action, files_of } => self.change_file(node, &label, action, files_of).await,
-            Task::DeleteLayer { node, layer } => self.delete_layer(node, layer).await,
+            Task::DeleteLayer { node, layer } => self.change_layer(node, CallBody::DeleteLayer(layer.into())).await,
+            Task::RankLayer { node, layer } => self.change_layer(node, CallBody::RankLayer(layer.into())).await,
             Task::CopyLayer { from, to, layer } => self.copy_layer(id, (from, to), layer).await,
             Task::Stage { data, node, label, size } => self.stage(id, data, (node, &label), size).await,
             Task::Provider(pool, call) => self.providers.run(&pool, call).await,

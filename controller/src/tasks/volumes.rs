@@ -34,11 +34,11 @@ impl TaskRunner {
         size_of(self.open(node, call)?).await.map(|_| TaskResult::Done)
     }
 
-    /// The core repeats it for as long as the node reports the layer.
-    pub(super) async fn delete_layer(&self, node: NodeId, layer: HeldLayer) -> Result<TaskResult, Status> {
-        let deleted = size_of(self.calls.open(node, CallBody::DeleteLayer(layer.into()))?).await;
-        let warn = |status: &Status| tracing::warn!(%node, cause = status.message(), "cannot delete a layer; retrying");
-        deleted.inspect_err(warn).map(|_| TaskResult::Done)
+    /// The core learns the result from the node's next report.
+    pub(super) async fn change_layer(&self, node: NodeId, call: CallBody) -> Result<TaskResult, Status> {
+        let changed = size_of(self.calls.open(node, call)?).await;
+        let warn = |status: &Status| tracing::warn!(%node, cause = status.message(), "cannot change a stored layer");
+        changed.inspect_err(warn).map(|_| TaskResult::Done)
     }
 
     pub(super) async fn copy_layer(

@@ -100,12 +100,24 @@ pub struct HeldLayer {
     pub first: ReplicaId,
     /// The replica that has used it last.
     pub last: ReplicaId,
+    /// `bellows orphan adopt` raises it above those of the layer's other files.
+    pub rank: u32,
 }
 
 impl HeldLayer {
-    /// The next replica gets the file with the highest precedence: the newest state of the oldest one.
+    /// Returns the name of an empty file.
+    pub fn new(layer: StoredLayer, replica: ReplicaId) -> Self {
+        Self { layer, first: replica, last: replica, rank: 0 }
+    }
+
+    /// The service uses the file with the highest precedence: the newest state of the oldest one, unless one is adopted.
     pub fn precedence(&self) -> impl Ord + use<> {
-        (std::cmp::Reverse(self.first), self.last)
+        (self.rank, std::cmp::Reverse(self.first), self.last)
+    }
+
+    /// Returns whether both are states of one file, on whichever nodes.
+    pub fn is_same_file(&self, other: &Self) -> bool {
+        (self.layer, self.first) == (other.layer, other.first)
     }
 }
 
@@ -293,12 +305,13 @@ mod wire {
     }
 
     impl From<HeldLayer> for proto::HeldLayer {
-        fn from(HeldLayer { layer, first, last }: HeldLayer) -> Self {
+        fn from(HeldLayer { layer, first, last, rank }: HeldLayer) -> Self {
             Self {
                 app: layer.app.0,
                 digest: layer.digest.0.to_vec(),
                 first: Some(first.into()),
                 last: Some(last.into()),
+                rank,
             }
         }
     }
@@ -312,6 +325,7 @@ mod wire {
                 layer,
                 first: convert_required("first", file.first)?,
                 last: convert_required("last", file.last)?,
+                rank: file.rank,
             })
         }
     }

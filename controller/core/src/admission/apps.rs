@@ -161,6 +161,7 @@ fn complete(
     spec.template.restarts = current.map_or(0, |current| current.template.restarts);
     secrets.set_versions(&ctx.view, spec)?;
     image_defaults::follow_docker(spec, &app.image);
+    current.into_iter().for_each(|current| spec.keep_base_image_of(current));
     super::upgrade::check_fields(ctx.view.model, spec)?;
     let notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
     *spec = with_defaults(&ctx.view, std::mem::take(spec), app.default_memory);

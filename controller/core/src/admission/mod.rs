@@ -42,6 +42,7 @@ use crate::model::operations::{OPERATION_TIME, TransferSource, Work};
 use crate::model::permitted::PermittedOptions;
 use crate::plan::{kill, replacements};
 use crate::request::{Request, Requester};
+use crate::task::Task;
 
 pub struct AdmissionContext<'a> {
     pub view: ClusterView<'a>,
@@ -78,6 +79,8 @@ pub enum AdmittedAction {
     KillReplica(ReplicaId),
     RestartReplica(ReplicaId),
     DeleteFile(NodeId, VolumeLabel, VolumeFileState),
+    /// Deletes or adopts a stored layer.
+    ChangeLayer(Task),
     /// The leader remembers the `VOLUME`s of a stored app, which the log cannot have yet.
     NoteFolders(AppId, Vec<String>),
 }

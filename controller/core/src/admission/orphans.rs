@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellows_types::app::Scale;
-use bellows_types::volume::{HeldVolume, VolumeFileState};
+use bellows_types::volume::{HeldLayer, HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, NodeId};
 
 use super::apps::{check_permitted, declaration};
@@ -16,6 +16,7 @@ use crate::model::route_index::RouteOwners;
 use crate::model::volumes::{VolumeRecord, restore_command, volume_keys};
 use crate::orphans::{Orphan, OrphanKind, OrphanSubject};
 use crate::state::replica::Replica;
+use crate::task::Task;
 
 pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<AdmittedRequest, Refusal> {
     let (view, id) = (&ctx.view, &orphan.id);
@@ -44,10 +45,20 @@ pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<A
             }
             None => plan_adoption(view, node, file).map(AdmittedRequest::from),
         },
+        OrphanSubject::Layer(node, file) => adopt_layer(view, node, file),
         OrphanSubject::Node(node) => {
             view.model.check_node_adoption(node).map(|()| Change::AdoptNode(node.clone()).into())
         }
     }
+}
+
+fn adopt_layer(view: &ClusterView<'_>, node: NodeId, file: HeldLayer) -> Result<AdmittedRequest, Refusal> {
+    require_connected(view, node)?;
+    let highest = view.state.volumes.files_of_layer(file.layer).map(|(other, _)| other.rank).max();
+    let layer = HeldLayer { rank: highest.unwrap_or(0).saturating_add(1), ..file };
+    let notice = "a service that runs is restarted with these files, and `bellows orphan ls` keeps its present ones";
+    let action = AdmittedAction::ChangeLayer(Task::RankLayer { node, layer });
+    Ok(AdmittedRequest { notices: vec![notice.to_owned()], ..action.into() })
 }
 
 /// The newest data of a volume keeps its generation, so the replica that uses it does not have to stop.
@@ -148,6 +159,8 @@ pub(super) fn remove(view: &ClusterView<'_>, orphan: &Orphan<'_>) -> Result<Admi
             }
             Ok(AdmittedAction::DeleteFile(node, file.label.clone(), file.state).into())
         }
+        OrphanSubject::Layer(node, layer) => require_connected(view, node)
+            .map(|()| AdmittedAction::ChangeLayer(Task::DeleteLayer { node, layer }).into()),
         OrphanSubject::Node(node) => {
             let notice = format!(
                 "{} is refused from now on, but its replicas may run on and its volumes stay on its disk; switch it off, or let it join again",

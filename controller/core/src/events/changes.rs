@@ -366,6 +366,7 @@ pub fn node_changed(ctx: &mut LeaderContext<'_>, node: NodeId) {
             }
         }
     }
+    ctx.state.to_plan.append(&mut ctx.state.volumes.apps_with_layers_on(node));
     ctx.state.node_changed(node);
     ctx.state.room_freed = true;
 }

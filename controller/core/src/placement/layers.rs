@@ -1,16 +1,17 @@
 //! Returns a service that follows Docker to the node of its stored layer.
 //!
-//! Unlike a volume, a layer does not pin the service. `plan::layer_moves` takes it along, unless its node is lost.
+//! Unlike a volume, a layer does not pin the service. `plan::layer_moves` takes it along. While its node is lost, a
+//! replica with an empty file stands in.
 
 use std::borrow::Cow;
 
 use bellows_types::app::{Constraint, ConstraintOperator};
-use bellows_types::volume::StoredLayer;
+use bellows_types::volume::{HeldLayer, StoredLayer};
 use bellows_types::{AppId, AppSpec, NodeId};
 
 use super::filters::out_of_service;
 use crate::context::ClusterView;
-use crate::model::Revision;
+use crate::model::{App, Revision};
 use crate::state::rejections::{Filter, NODE_WITH_FILES};
 use crate::state::replica::Replica;
 
@@ -40,19 +41,13 @@ pub fn node_with_files(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Op
 }
 
 /// Returns the lost node with the files of a service that was not running there. Its start waits until that node
-/// is back or removed, because the files would be deleted when the node returns.
+/// is back or removed: it is no outage that needs a stand-in.
 fn awaited_node(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Option<NodeId> {
     let layer = layer_of(view, app, spec).filter(|_| view.wanted(app) <= 1)?;
     if view.replicas_of(app).any(|(_, replica)| view.is_gone(replica.node)) {
         return None;
     }
-    let files = view.state.volumes.layers_of(app).filter(|(file, _)| file.layer == layer);
-    files.max_by_key(|(file, _)| file.precedence()).map(|(_, node)| node)
-}
-
-/// Returns the node from which the service's files must be copied before its only replica can start.
-pub fn node_to_leave(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Option<NodeId> {
-    node_of_layer(view, app, spec).filter(|node| !is_usable(view, *node, spec) && !view.has_previous_agent(*node))
+    first_file(view, layer, |_| true).map(|(_, node)| node)
 }
 
 /// Returns where the files are that the next replica gets, unless the service has several replicas.
@@ -62,11 +57,31 @@ pub fn node_of_layer(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Opti
     }
     let layer = layer_of(view, app, spec)?;
     // A replica is known before its node reports the layer.
-    let user = users_of_layer(view, app, spec).max_by_key(|replica| replica.id);
-    user.map(|replica| replica.node).or_else(|| {
-        let files =
-            view.state.volumes.layers_of(app).filter(|(file, node)| file.layer == layer && !view.is_gone(*node));
-        files.max_by_key(|(file, node)| (file.precedence(), is_usable(view, *node, spec))).map(|(_, node)| node)
+    let user = users_of_layer(view, app, spec).max_by_key(|replica| replica.id).map(|replica| replica.node);
+    let files = view.state.volumes.files_of_layer(layer).filter(|(_, node)| !view.is_gone(*node));
+    // After a copy, two nodes have the same file.
+    let rank =
+        |&(file, node): &(HeldLayer, NodeId)| (file.precedence(), Some(node) == user, is_usable(view, node, spec));
+    files.max_by_key(rank).map(|(_, node)| node).or(user)
+}
+
+/// Returns the layer's file with the highest precedence on these nodes.
+pub fn first_file(
+    view: &ClusterView<'_>,
+    layer: StoredLayer,
+    is_included: impl Fn(NodeId) -> bool,
+) -> Option<(HeldLayer, NodeId)> {
+    let files = view.state.volumes.files_of_layer(layer).filter(|(_, node)| is_included(*node));
+    files.max_by_key(|(file, _)| file.precedence())
+}
+
+/// Returns the services whose own files are on this node and on no other.
+pub fn services_with_files<'a>(view: &ClusterView<'a>, node: NodeId) -> impl Iterator<Item = &'a App> {
+    let services = view.state.volumes.apps_with_layers_on(node).into_iter().filter_map(|app| view.model.apps.get(&app));
+    services.filter(move |app| {
+        let Some(layer) = layer_of(view, app.id, &app.serving().spec) else { return false };
+        let first = |is_here| first_file(view, layer, |at| (at == node) == is_here).map(|(file, _)| file.precedence());
+        view.wanted(app.id) <= 1 && first(true) > first(false)
     })
 }
 

@@ -2,6 +2,7 @@
 
 use super::classes::take_class;
 use super::filters::{PlacementRequest, rejection};
+use super::layers::node_with_files;
 use super::measured::placed_spec;
 use super::spread::SpreadState;
 use crate::context::ClusterView;
@@ -116,6 +117,12 @@ impl Rejections {
             true => "Stop other replicas on the node of its volumes, lower `resources`, or run `bellows volume move`",
             false => remedy,
         };
+        if let Some(home) = node_with_files(view, app, spec).filter(|home| view.is_gone(*home)) {
+            let home = view.node_name(home);
+            return format!(
+                "it waits for {home}, which has its files and is lost. To start without them, run `bellows node rm {home}`"
+            );
+        }
         let nodes = count(self.nodes(), "node", "nodes");
         format!("cannot place {replicas} on {nodes}: {}. {remedy}", causes.join(", "))
     }

@@ -1,25 +1,29 @@
 //! Takes the stored layer of a service's only replica along when the service has to leave a node that still runs.
 //!
 //! The start that would lack the files becomes a move: its node is booked and pulls the image, the old replica stops,
-//! the layer is copied, and then the files choose the node as usual.
+//! the layer is copied, and then the files choose the node as usual. A drain also moves the layers of stopped services.
 
 use bellows_types::capacity::LATE_AFTER;
-use bellows_types::{AppId, AppSpec, Millis, NodeId, Reason, Resources, Timestamp};
+use bellows_types::{AppId, AppSpec, NodeId, Reason, Resources, Timestamp};
 
-use super::{bookings, failures, layers};
+use super::{REPEAT_AFTER, bookings, failures};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind};
 use crate::model::App;
-use crate::placement::layers::{is_usable, layer_of, node_to_leave, users_of_layer};
+use crate::placement::layers::{first_file, is_usable, layer_of, node_of_layer, users_of_layer};
 use crate::state::bookings::{Booking, BookingPurpose};
+use crate::state::replica::Replica;
 use crate::state::volumes::{LayerMove, LayerMoveStage};
 use crate::task::{Task, TaskId, TaskResult};
 
-const RETRY_AFTER: Millis = Millis(3_000);
-
 /// Returns the node whose files a replica of this spec would lack on `target`.
 pub fn source_for(view: &ClusterView<'_>, app: AppId, spec: &AppSpec, target: NodeId) -> Option<NodeId> {
-    node_to_leave(view, app, spec).filter(|_| !view.has_previous_agent(target))
+    node_of_layer(view, app, spec).filter(|node| !is_usable(view, *node, spec) && !view.has_previous_agent(target))
+}
+
+/// Returns the move of the layer that replicas of this spec get.
+pub fn move_for<'a>(view: &ClusterView<'a>, app: AppId, spec: &AppSpec) -> Option<&'a LayerMove> {
+    view.state.volumes.layer_moves.get(&app).filter(|moving| layer_of(view, app, spec) == Some(moving.layer))
 }
 
 /// Does nothing while other files of the app move.
@@ -44,19 +48,19 @@ pub fn begin(ctx: &mut LeaderContext<'_>, app: AppId, spec: &AppSpec, (from, to)
 
 /// Copies the layer when that is possible, and ends a move that is complete or has lost its purpose.
 pub fn advance(ctx: &mut LeaderContext<'_>, app: AppId) {
-    let Some(moving) = ctx.state.volumes.layer_moves.get(&app).cloned() else { return };
-    let (LayerMove { from, to, .. }, view) = (moving.clone(), ctx.view());
+    let view = ctx.view();
+    let Some(moving) = view.state.volumes.layer_moves.get(&app) else { return };
+    let &LayerMove { layer, from, to, .. } = moving;
     let has_expired = matches!(moving.stage, LayerMoveStage::Ended { retry_at, .. } if ctx.now >= retry_at);
-    let Some(spec) = spec_to_move(&view, &moving).filter(|_| !has_expired) else { return end(ctx, app, &moving) };
+    let Some(spec) = spec_to_move(&view, moving).filter(|_| !has_expired) else { return end(ctx, app) };
 
     let is_possible = moving.stage == LayerMoveStage::Waiting
         && view.is_connected(from)
         && view.is_connected(to)
         && users_of_layer(&view, app, spec).next().is_none();
-    let files = view.state.volumes.layers_of(app).filter(|(file, node)| (file.layer, *node) == (moving.layer, from));
-    if let Some((layer, _)) = files.max_by_key(|(file, _)| file.precedence()).filter(|_| is_possible) {
-        let stage = LayerMoveStage::Copying(ctx.start_task(Task::CopyLayer { from, to, layer }));
-        ctx.state.volumes.layer_moves.insert(app, LayerMove { stage, ..moving });
+    if let Some((file, _)) = first_file(&view, layer, |node| node == from).filter(|_| is_possible) {
+        let stage = LayerMoveStage::Copying(ctx.start_task(Task::CopyLayer { from, to, layer: file }));
+        ctx.state.volumes.layer_moves.insert(app, LayerMove { layer, from, to, stage });
     }
     bookings::keep_until(ctx, app, to, ctx.now + LATE_AFTER);
     ctx.state.to_plan_at_tick.insert(app);
@@ -64,16 +68,16 @@ pub fn advance(ctx: &mut LeaderContext<'_>, app: AppId) {
 
 /// Returns the spec whose replica waits for the move.
 fn spec_to_move<'a>(view: &ClusterView<'a>, &LayerMove { layer, from, to, .. }: &LayerMove) -> Option<&'a AppSpec> {
-    let declared = view.model.apps.get(&layer.app).filter(|declared| view.wanted(declared.id) == 1)?;
+    let declared = view.model.apps.get(&layer.app).filter(|declared| view.wanted(declared.id) <= 1)?;
     let spec = declared.active_specs().find(|spec| layer_of(view, layer.app, spec) == Some(layer))?;
     let is_needed = source_for(view, layer.app, spec, to) == Some(from)
         && is_usable(view, to, spec)
-        && !users_of_layer(view, layer.app, spec).any(layers::stays);
+        && !users_of_layer(view, layer.app, spec).any(Replica::stays);
     is_needed.then_some(spec)
 }
 
-fn end(ctx: &mut LeaderContext<'_>, app: AppId, moving: &LayerMove) {
-    ctx.state.volumes.layer_moves.remove(&app);
+fn end(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let Some(moving) = ctx.state.volumes.layer_moves.remove(&app) else { return };
     match moving.stage {
         LayerMoveStage::Copying(id) => ctx.effects.push(Effect::CancelTask { id }),
         LayerMoveStage::Ended { error: Some(_), .. } => failures::note_errors(ctx, app, moving.to),
@@ -103,7 +107,7 @@ pub fn task_ended(ctx: &mut LeaderContext<'_>, task: TaskId, result: &TaskResult
     if let Some(text) = &error {
         ctx.emit(EventKind::Rollout, EventSubject::app(app), Reason::new("files_move_failed", text.clone()));
     }
-    let stage = LayerMoveStage::Ended { error, retry_at: ctx.now + RETRY_AFTER };
+    let stage = LayerMoveStage::Ended { error, retry_at: ctx.now + REPEAT_AFTER };
     ctx.state.volumes.layer_moves.insert(app, LayerMove { layer, from, to, stage });
     ctx.state.to_plan.insert(app);
 }
@@ -111,8 +115,7 @@ pub fn task_ended(ctx: &mut LeaderContext<'_>, task: TaskId, result: &TaskResult
 /// Returns whether an old replica keeps serving: the target still pulls the image, or the move is not of its files.
 pub fn keeps_old_replica(view: &ClusterView<'_>, declared: &App) -> bool {
     let (spec, images) = (&declared.serving().spec, &view.state.images);
-    let moving = view.state.volumes.layer_moves.get(&declared.id);
-    moving.filter(|moving| layer_of(view, declared.id, spec) == Some(moving.layer)).is_some_and(|moving| {
+    move_for(view, declared.id, spec).is_some_and(|moving| {
         let has_image = images.holders(spec.manifest_digests(), moving.to).any(|node| node == moving.to);
         (images.nodes.contains_key(&moving.to) && !has_image)
             || users_of_layer(view, declared.id, spec).next().is_none()

@@ -1,12 +1,18 @@
-//! Lets a service that follows Docker take over its stored layer, and deletes the layers that are not needed.
+//! Keeps a service that follows Docker with its stored layer.
+//!
+//! The leader deletes a file only after a removal of the service, after a change for which Docker creates a new
+//! container, or when a later state of that file is in use. `orphans` lists the other files that are left over.
 
-use bellows_types::volume::{HeldLayer, StoredLayer};
-use bellows_types::{AppSpec, Millis, NodeId};
+use std::collections::BTreeSet;
 
+use bellows_types::volume::HeldLayer;
+use bellows_types::{AppId, AppSpec, Millis, NodeId, Reason};
+
+use super::{layer_moves, replacements};
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::{App, Revision};
-use crate::placement::layers::{has_layer, layer_of, node_with_files};
-use crate::state::replica::{Replica, ReplicaRole};
+use crate::placement::layers::{first_file, has_layer, is_usable, layer_of, node_with_files, users_of_layer};
+use crate::state::replica::Replica;
 use crate::task::Task;
 
 /// A deletion that has failed is repeated after this time.
@@ -18,52 +24,76 @@ pub fn awaits_files(view: &ClusterView<'_>, declared: &App, revision: &Revision)
     if spec.template.like_docker.is_none() || view.wanted(declared.id) > 1 {
         return false;
     }
-    let moving = view.state.volumes.layer_moves.get(&declared.id);
-    if moving.is_some_and(|moving| layer_of(view, declared.id, spec) == Some(moving.layer)) {
+    if layer_moves::move_for(view, declared.id, spec).is_some() {
         return true;
     }
     let Some(home) = view.model.volume_node(spec).or_else(|| node_with_files(view, declared.id, spec)) else {
         return false;
     };
-    let leaves_files = |replica: &Replica| replica.node == home && !stays(replica) && has_layer(view, replica, spec);
+    let leaves_files = |replica: &Replica| replica.node == home && !replica.stays() && has_layer(view, replica, spec);
     view.replicas_of(declared.id).any(|(_, replica)| leaves_files(replica))
 }
 
-/// A new leader has no record of the stops that an earlier one has ordered.
-pub(super) fn stays(replica: &Replica) -> bool {
-    replica.role == ReplicaRole::Current && replica.retirement.is_none() && !replica.is_stopping()
-}
-
-/// Deletes the layers that no replica will use again.
+/// Deletes the files that are not needed, and returns services to their own files.
 pub fn sweep(ctx: &mut LeaderContext<'_>) {
     if ctx.now < ctx.state.volumes.layer_sweep_due || ctx.view().waits_for_id_skip() || ctx.model.observing {
         return;
     }
     ctx.state.volumes.layer_sweep_due = ctx.now + SWEEP_INTERVAL;
     let view = ctx.view();
-    let is_due = |(file, node): &(HeldLayer, NodeId)| view.is_connected(*node) && is_unneeded(&view, file.layer, *node);
-    for (layer, node) in view.state.volumes.all_layers().filter(is_due).collect::<Vec<_>>() {
-        ctx.start_task(Task::DeleteLayer { node, layer });
+    let reachable: Vec<_> = view.state.volumes.all_layers().filter(|(_, node)| view.is_connected(*node)).collect();
+    let mut with_unused_files = BTreeSet::new();
+    for (layer, node) in reachable {
+        let view = ctx.view();
+        if view.state.replicas.get(layer.last).is_some_and(|user| user.node == node) {
+            continue;
+        }
+        if is_unneeded(&view, layer, node) {
+            ctx.start_task(Task::DeleteLayer { node, layer });
+        } else if view.state.draining.contains(&node) {
+            // See `start::move_stopped_files`.
+            ctx.state.to_plan.insert(layer.layer.app);
+        } else {
+            with_unused_files.insert(layer.layer.app);
+        }
     }
+    with_unused_files.into_iter().for_each(|app| return_to_files(ctx, app));
 }
 
-fn is_unneeded(view: &ClusterView<'_>, layer: StoredLayer, node: NodeId) -> bool {
+fn is_unneeded(view: &ClusterView<'_>, file: HeldLayer, node: NodeId) -> bool {
+    let layer = file.layer;
     let Some(app) = view.model.apps.get(&layer.app) else { return view.model.has_given_out(layer.app) };
-    let replicas = || view.replicas_of(app.id).map(|(_, replica)| replica);
-    let holds_only_this = view.state.volumes.layers_of(app.id).nth(1).is_none();
-    if holds_only_this && replicas().any(|replica| replica.node == node) {
-        return false;
-    }
     let has_it = |spec: &AppSpec| layer_of(view, app.id, spec) == Some(layer);
-    let users = || replicas().filter(|replica| view.spec_of(&replica.origin()).is_none_or(has_it));
-    if users().any(|replica| replica.node == node) {
+    let may_take_it = |replica: &Replica| replica.node == node && view.spec_of(&replica.origin()).is_none_or(has_it);
+    if view.replicas_of(app.id).any(|(_, replica)| may_take_it(replica)) {
         return false;
     }
     if app.active_specs().any(has_it) {
-        // The service has left the node, and has newer files elsewhere.
-        let is_target = view.state.volumes.layer_moves.get(&app.id).is_some_and(|moving| moving.to == node);
-        return !is_target && users().any(|replica| replica.observed.ready);
+        let works = |later: HeldLayer| view.state.replicas.get(later.last).is_some_and(|user| user.observed.ready);
+        let mut others = view.state.volumes.files_of_layer(layer).map(|(other, _)| other);
+        return others.any(|other| other.is_same_file(&file) && other.last > file.last && works(other));
     }
     // After a restore, it may belong to a revision that the backup lacks.
     view.model.incarnation <= 1 || app.history().iter().any(|kept| has_it(&kept.spec))
+}
+
+/// Replaces the only replica of a service if it has stood in with other files, and the service's own are back.
+fn return_to_files(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let view = ctx.view();
+    let Some(declared) = view.model.apps.get(&app).filter(|_| view.wanted(app) == 1) else { return };
+    let spec = &declared.serving().spec;
+    let own = layer_of(&view, app, spec).and_then(|layer| first_file(&view, layer, |node| !view.is_gone(node)));
+    let Some((own, home)) = own.filter(|(_, home)| view.is_connected(*home) && is_usable(&view, *home, spec)) else {
+        return;
+    };
+    let [replica] = users_of_layer(&view, app, spec).collect::<Vec<_>>()[..] else { return };
+    let is_its_file = |(file, node): &(HeldLayer, NodeId)| (file.last, *node) == (replica.id, replica.node);
+    let used = view.state.volumes.files_of_layer(own.layer).find(is_its_file);
+    if replica.stays() && used.is_some_and(|(file, _)| !file.is_same_file(&own)) {
+        let text = format!(
+            "the service returns to its files on {}, and `bellows orphan ls` keeps those of this replica",
+            view.node_name(home)
+        );
+        replacements::replace_one(ctx, replica.id, Reason::new("files_back", text));
+    }
 }

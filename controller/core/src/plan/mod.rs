@@ -116,6 +116,7 @@ fn plan_app(ctx: &mut LeaderContext<'_>, app: AppId, most_starts: u32) {
     crate::routing::update_last_resorts(ctx, app);
     retire::stop_discarded(ctx, app);
     layer_moves::advance(ctx, app);
+    start::move_stopped_files(ctx, app);
     match ctx.model.apps.get(&app) {
         Some(declared) => {
             conditions::advance(ctx, declared);

@@ -1,4 +1,4 @@
-//! Replaces single replicas: one that stays ejected, or one that an operator restarts.
+//! Replaces single replicas: one that stays ejected, that an operator restarts, or that lacks its service's files.
 //!
 //! The replica becomes outdated, so its replacement starts first, as in a drain. A new leader does not know of it. The
 //! ingresses then report an ejected replica again.
@@ -35,8 +35,12 @@ pub fn check_restart(view: &ClusterView<'_>, id: ReplicaId) -> Result<(), Refusa
 }
 
 pub fn restart(ctx: &mut LeaderContext<'_>, id: ReplicaId, by: &str) {
+    replace_one(ctx, id, Reason::new("restarted", format!("{by} ran `bellows restart {id}`")));
+}
+
+pub fn replace_one(ctx: &mut LeaderContext<'_>, id: ReplicaId, reason: Reason) {
     if let Some(slot) = ctx.state.replicas.find(id) {
-        replace(ctx, slot, Reason::new("restarted", format!("{by} ran `bellows restart {id}`")));
+        replace(ctx, slot, reason);
     }
 }
 

@@ -12,7 +12,7 @@ use crate::model::Revision;
 use crate::placement::choose::choose;
 use crate::placement::classes::{ClassOf, take_class};
 use crate::placement::filters::{PlacementRequest, lacks_only_room};
-use crate::placement::layers::with_files;
+use crate::placement::layers::{node_of_layer, with_files};
 use crate::placement::measured::{
     UnusedMemoryFilter, follows_peak, is_measured, placed_resources, placed_spec, reservation_up_to,
     unmeasured_reservation,
@@ -228,6 +228,25 @@ pub fn with_request<T>(
     class.put_back(&mut classes);
     ctx.state.classes = classes;
     result
+}
+
+/// Moves the files of a stopped service off a draining node, to where the service would start.
+pub fn move_stopped_files(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let view = ctx.view();
+    let may_move = !view.state.draining.is_empty() && !view.state.volumes.layer_moves.contains_key(&app);
+    let Some(declared) = ctx.model.apps.get(&app).filter(|_| may_move && view.wanted(app) == 0) else { return };
+    let spec = &declared.serving().spec;
+    if node_of_layer(&view, app, spec).is_none_or(|node| !view.state.draining.contains(&node)) {
+        return;
+    }
+    let decision = with_request(ctx, app, spec, false, |view, request, class| {
+        choose(view, request, class, StartReason::Replacement)
+    });
+    if let Some(target) = decision.map(|decision| decision.rank.node)
+        && let Some(source) = layer_moves::source_for(&ctx.view(), app, spec, target)
+    {
+        layer_moves::begin(ctx, app, spec, (source, target), Resources::default());
+    }
 }
 
 /// Orders the replica of an allowance. The agent starts it once, whether or not it has used the allowance already.

@@ -3,14 +3,13 @@
 use crate::plan::retire::drain_deadline;
 use bellows_types::{Millis, NodeId};
 
-use super::servers::{
-    NodesWithData, ObservedServer, PoolServerState, all_servers, creation_failure, services_with_files,
-};
+use super::servers::{NodesWithData, ObservedServer, PoolServerState, all_servers, creation_failure};
 use super::{CREATE_ENDS_WITHIN, MAX_CALLS, call, propose};
 use crate::context::{ClusterView, LeaderContext};
 use crate::input::NodeFacts;
 use crate::limits::Limits;
 use crate::model::pools::{PoolServer, PoolStep, ServerPhase};
+use crate::placement::layers::services_with_files;
 use crate::state::node::Liveness;
 use crate::state::pools::{DeliveredServer, PoolStatus};
 use crate::task::ProviderCall;

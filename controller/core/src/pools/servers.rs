@@ -10,7 +10,7 @@ use crate::context::ClusterView;
 use crate::model::App;
 use crate::model::command::NodeState;
 use crate::model::pools::{PoolServer, ServerPhase};
-use crate::placement::layers::node_of_layer;
+use crate::placement::layers::services_with_files;
 use crate::state::node::Liveness;
 use crate::state::pools::{PoolStatus, ServerProgress};
 
@@ -180,13 +180,6 @@ impl NodesWithData {
         (view.is_unheard(node) && had_volumes && !is_new)
             .then_some("it has not told this leader whether it has data of a volume")
     }
-}
-
-/// Returns the services whose next replica needs a stored layer of the node.
-pub fn services_with_files<'a>(view: &'a ClusterView<'_>, node: NodeId) -> impl Iterator<Item = &'a App> {
-    let files = view.state.volumes.disk(node).into_iter().flat_map(|disk| &disk.layers);
-    let services = files.filter_map(|file| view.model.apps.get(&file.layer.app));
-    services.filter(move |app| node_of_layer(view, app.id, &app.serving().spec) == Some(node))
 }
 
 /// A service that only prepares something for others would keep its server forever.

@@ -318,6 +318,11 @@ impl Replica {
         self.role.gets_requests() || self.is_canary()
     }
 
+    /// Returns whether it is neither replaced nor stopped. A new leader has no record of the stops of an earlier one.
+    pub fn stays(&self) -> bool {
+        self.role == ReplicaRole::Current && self.retirement.is_none() && !self.is_stopping()
+    }
+
     /// True from the unconditional stop order on.
     pub fn is_stopping(&self) -> bool {
         let ordered = self.retirement.as_ref().is_some_and(|retirement| retirement.stage == RetirementStage::Stopping);

@@ -124,9 +124,18 @@ impl VolumeStatus {
     }
 
     pub fn layers_of(&self, app: AppId) -> impl Iterator<Item = (HeldLayer, NodeId)> {
-        let (layer, lowest) = (StoredLayer { app, digest: SpecDigest([0; 32]) }, ReplicaId::default());
-        let start = (HeldLayer { layer, first: lowest, last: lowest }, NodeId(0));
+        let lowest = StoredLayer { app, digest: SpecDigest([0; 32]) };
+        let start = (HeldLayer::new(lowest, ReplicaId::default()), NodeId(0));
         self.layers.range(start..).copied().take_while(move |(file, _)| file.layer.app == app)
+    }
+
+    pub fn files_of_layer(&self, layer: StoredLayer) -> impl Iterator<Item = (HeldLayer, NodeId)> {
+        self.layers_of(layer.app).filter(move |(file, _)| file.layer == layer)
+    }
+
+    /// Returns the services that have a stored layer on a node.
+    pub fn apps_with_layers_on(&self, node: NodeId) -> BTreeSet<AppId> {
+        self.disk(node).into_iter().flat_map(|disk| &disk.layers).map(|file| file.layer.app).collect()
     }
 
     /// Returns how many services have yet to get their files off a node.

@@ -5,6 +5,7 @@ use bellows_core::input::{ImageReport, Input, Request};
 use bellows_core::model::command::NodeState;
 use bellows_core::rules::Rules;
 use bellows_core::task::{Task, TaskResult};
+use bellows_types::app::docker::BASE_IMAGE_LABEL;
 use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::feature_level::LATEST;
 use bellows_types::volume::{HeldLayer, StoredLayer};
@@ -36,15 +37,34 @@ fn cluster() -> (TestCluster, NodeId) {
     let part = cluster.core.model().apps[&cluster.app("blog")].current.spec.layer_spec().expect("it follows Docker");
     let layer = StoredLayer { app: cluster.app("blog"), digest: (cluster.core.rules().spec_digest)(&part) };
     let first = cluster.running(cluster.app("blog"))[0];
-    report(&mut cluster, node, HeldLayer { layer, first, last: first });
+    report(&mut cluster, node, HeldLayer::new(layer, first));
     (cluster, node)
 }
 
 fn report(cluster: &mut TestCluster, node: NodeId, layer: HeldLayer) {
     let agent = cluster.agents.get_mut(&node).expect("it joined");
+    agent.facts.volumes.layers.retain(|earlier| !earlier.is_same_file(&layer));
     agent.facts.volumes.layers.push(layer);
     let (session, report) = (agent.session.expect("it is connected"), agent.facts.volumes.clone());
     cluster.step(Input::Volumes { node, session, report });
+}
+
+/// Reports the file that the only replica has taken over or created, as its agent would.
+#[track_caller]
+fn report_claim(cluster: &mut TestCluster) -> NodeId {
+    let (&[node], &[replica]) = (&nodes(cluster)[..], &cluster.running(cluster.app("blog"))[..]) else {
+        panic!("it runs on {:?}", nodes(cluster))
+    };
+    let known = cluster.agents.values().flat_map(|agent| &agent.facts.volumes.layers).next().expect("it has run");
+    let local = cluster.agents[&node].facts.volumes.layers.iter().copied().max_by_key(HeldLayer::precedence);
+    let file = HeldLayer { last: replica, ..local.unwrap_or(HeldLayer::new(known.layer, replica)) };
+    report(cluster, node, file);
+    cluster.run(A_WHILE);
+    node
+}
+
+fn orphans(cluster: &TestCluster) -> Vec<String> {
+    cluster.core.view().cluster().expect("it leads").orphans().into_iter().map(|orphan| orphan.id).collect()
 }
 
 /// Answers the only call as the agents would, and returns the node that was to get the files.
@@ -57,6 +77,9 @@ fn end_copy(cluster: &mut TestCluster, result: TaskResult) -> NodeId {
         report(cluster, to, layer);
     }
     cluster.run(A_WHILE);
+    if !nodes(cluster).is_empty() {
+        report_claim(cluster);
+    }
     to
 }
 
@@ -188,6 +211,67 @@ fn only_a_running_service_leaves_its_files_on_a_lost_node_by_itself() {
         let node = cluster.core.model().node_name(home).into_owned();
         deploy(&mut cluster, Request::RemoveNode { node });
         assert!(elsewhere(&cluster));
+    }
+}
+
+#[test]
+fn a_service_returns_to_its_files_with_their_node_and_those_of_its_stand_in_are_kept() {
+    for has_rebooted in [false, true] {
+        let (mut cluster, home) = cluster();
+        cluster.agents.get_mut(&home).expect("it joined").silent = true;
+        cluster.run(A_WHILE);
+        let old = cluster.running(cluster.app("blog"));
+        let (&other, agent) = cluster.agents.iter().find(|(node, _)| **node != home).expect("two have joined");
+        let stand_in = *old.iter().find(|id| agent.replicas.contains_key(id)).expect("it was replaced");
+        let layer = cluster.agents[&home].facts.volumes.layers[0].layer;
+        report(&mut cluster, other, HeldLayer::new(layer, stand_in));
+
+        if has_rebooted {
+            let now = cluster.core.now();
+            cluster.agents.get_mut(&home).expect("it joined").reboot(now);
+        }
+        cluster.wake(home);
+        cluster.run(A_WHILE);
+        assert_eq!((report_claim(&mut cluster), is_deleted(&cluster)), (home, false));
+        let [id] = &orphans(&cluster)[..] else { panic!("{:?}", orphans(&cluster)) };
+        assert!(id.starts_with("replaced/default/blog/") && id.ends_with(&stand_in.to_string()), "{id}");
+
+        cluster.accept(Request::AdoptOrphan { id: id.clone() });
+        let Some((_, Task::RankLayer { node, layer })) = cluster.tasks.pop_first() else { panic!("no call") };
+        report(&mut cluster, node, layer);
+        cluster.run(A_WHILE);
+        assert_eq!((report_claim(&mut cluster), is_deleted(&cluster)), (other, false));
+        cluster.accept(Request::RemoveOrphan { id: orphans(&cluster).remove(0) });
+        assert!(matches!(cluster.tasks.pop_first(), Some((_, Task::DeleteLayer { node, .. })) if node == home));
+    }
+}
+
+#[test]
+fn a_drain_moves_the_files_of_a_stopped_service() {
+    let (mut cluster, home) = cluster();
+    let stranded =
+        |cluster: &TestCluster| cluster.core.view().cluster().expect("it leads").services_stranded_with(home);
+    deploy(&mut cluster, set_stopped(true));
+    assert_eq!(stranded(&cluster), ["default/blog"]);
+    drain(&mut cluster, home);
+    let target = end_copy(&mut cluster, TaskResult::Done);
+    assert_eq!((stranded(&cluster).len(), orphans(&cluster).len(), cluster.tasks.len()), (0, 0, 0));
+
+    let node = cluster.core.model().node_name(home).into_owned();
+    deploy(&mut cluster, Request::RemoveNode { node });
+    deploy(&mut cluster, set_stopped(false));
+    assert_eq!(nodes(&cluster), [target]);
+}
+
+#[test]
+fn the_files_stay_when_a_mounted_folder_grows_into_the_image_or_changes_there() {
+    let (mut cluster, _) = cluster();
+    let base = service().template.main.image;
+    for built in ["built-1", "built-2"] {
+        let mut spec = service().with_image(built);
+        spec.labels.insert(BASE_IMAGE_LABEL.to_owned(), base.clone());
+        deploy(&mut cluster, apply(spec));
+        assert!(!is_deleted(&cluster));
     }
 }
 

@@ -14,10 +14,10 @@ If the server is still running, run `bellows drain NODE --wait` first. A removed
 are stranded until then, or until they are restored elsewhere.
 
 Examples:
-  bellows node rm n1 --dry-run           name the volumes that would be stranded
+  bellows node rm n1 --dry-run           name the data that would be stranded
   bellows node rm n1
 
-JSON: {id, node, state: \"removed\", stranded_volumes}; the state is null with --dry-run";
+JSON: {id, node, state: \"removed\", stranded_volumes, stranded_services}; the state is null with --dry-run";
 
 /// Remove a node that will not return; its replicas are replaced at once
 #[derive(Args, Debug)]
@@ -25,7 +25,7 @@ JSON: {id, node, state: \"removed\", stranded_volumes}; the state is null with -
 pub struct NodeRmArgs {
     /// The node's name
     node: String,
-    /// Only name the volumes that would be stranded
+    /// Only name the data that would be stranded
     #[arg(long)]
     dry_run: bool,
 }
@@ -35,15 +35,24 @@ pub async fn run(arguments: NodeRmArgs, globals: &Globals) -> Result<(), Failure
     let NodeRmArgs { node, dry_run } = arguments;
     let request = RemoveNodeRequest { node: node.clone(), idempotency_key: connection::idempotency_key(), dry_run };
     let response = connection.call(async |client| client.remove_node(request.clone()).await).await?;
-    let volumes = response.stranded_volumes;
+    let (volumes, services) = (response.stranded_volumes, response.stranded_services);
     let (state, done, are) =
         if dry_run { (None, "would be removed", "would be") } else { (Some("removed"), "removed", "are") };
-    let stranded = format!(
-        "
-These volumes {are} stranded: {}. They return when the server joins again; `bellows volume restore` replaces them.",
-        volumes.join(", ")
-    );
-    let text = format!("{node} {done}{}", if volumes.is_empty() { "" } else { &stranded });
-    let view = json!({ "id": format!("n{}", response.id), "node": node, "state": state, "stranded_volumes": volumes });
+    let mut text = format!("{node} {done}");
+    if !volumes.is_empty() {
+        text += &format!(
+            "\nThese volumes {are} stranded: {}. They return when the server joins again; `bellows volume restore` replaces them.",
+            volumes.join(", ")
+        );
+    }
+    if !services.is_empty() {
+        text += &format!(
+            "\nThe files that these services wrote outside volumes {are} stranded: {}. They return when the server joins again.",
+            services.join(", ")
+        );
+    }
+    let view = json!({
+        "id": format!("n{}", response.id), "node": node, "state": state, "stranded_volumes": volumes, "stranded_services": services,
+    });
     output::result(globals, &view, &text)
 }

@@ -2,6 +2,7 @@
 //!
 //! All of that goes into `like_docker`. The controller completes it from the image.
 
+use bellows_types::app::docker::BASE_IMAGE_LABEL;
 use bellows_types::app::{RestartPolicy, bounds};
 
 use super::draft::{AppDraft, has_one_replica, is_job};
@@ -20,6 +21,9 @@ pub fn add_rules(draft: &mut AppDraft<'_>) -> ComposeResult {
     }
     add_restart(draft)?;
     add_check(draft)?;
+    if let Some(image) = draft.service.get("image").filter(|_| draft.added_layers > 0) {
+        draft.app.set(&format!("labels.{BASE_IMAGE_LABEL}"), image.clone());
+    }
     let is_health_awaited =
         |(_, dependency): &&(String, Tree)| dependency.scalar_at("condition") == Some("service_healthy");
     let awaited = draft.service.fields_at("depends_on").iter().filter(is_health_awaited);

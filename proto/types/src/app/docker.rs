@@ -10,6 +10,8 @@ use crate::units::Millis;
 pub const MAX_LISTED_PORTS: usize = 64;
 /// In a list of refused ports, it stands for every port.
 pub const ALL_PORTS: u16 = 0;
+/// Names the image onto which a service's large bind mounts are built. Its digest follows after a space, if it is known.
+pub const BASE_IMAGE_LABEL: &str = "bellows-base-image";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DockerRules {
@@ -87,14 +89,27 @@ impl AppSpec {
             template.like_docker.is_some() && template.main.limits.scratch_on_disk && template.before_release.is_none();
         let mut template = is_stored.then(|| template.clone())?;
         template.restarts = 0;
-        let mounts = &mut template.main.mounts;
-        mounts.secrets.iter_mut().for_each(|secret| secret.fixed_version = 0);
-        // Docker sees only the path of a bind mount, whatever its files are and however they get there.
-        mounts.volumes.retain(|volume| mounts.files.iter().all(|file| file.path != volume.path));
-        for file in &mut mounts.files {
-            *file = super::files::FileMount { path: std::mem::take(&mut file.path), ..Default::default() };
+        let main = &mut template.main;
+        if let Some(base) = self.labels.get(BASE_IMAGE_LABEL) {
+            let (name, digest) = base.split_once(' ').unwrap_or((base, ""));
+            (main.image, main.image_digest) = (name.to_owned(), digest.to_owned());
         }
+        main.image_manifests = Default::default();
+        let mounts = &mut main.mounts;
+        mounts.secrets.iter_mut().for_each(|secret| secret.fixed_version = 0);
+        // Docker sees only that a folder is mounted, whatever its files are and however they get there.
+        mounts.volumes.clear();
+        mounts.files.clear();
         Some(Self { template, ..Self::default() })
+    }
+
+    /// Takes over the base image's digest, so that a service keeps its layer when a mounted folder grows into the image.
+    pub fn keep_base_image_of(&mut self, earlier: &Self) {
+        let Some(base) = self.labels.get_mut(BASE_IMAGE_LABEL) else { return };
+        let before = earlier.layer_spec().map(|part| part.template.main);
+        if let Some(before) = before.filter(|before| before.image == *base && !before.image_digest.is_empty()) {
+            *base = format!("{base} {}", before.image_digest);
+        }
     }
 
     /// Returns whether replicas of both specs use the same stored layer.

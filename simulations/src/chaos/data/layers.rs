@@ -64,8 +64,7 @@ impl Simulation {
                 self.counts.count("stored layers taken over");
             }
             Some(_) => return,
-            None => files
-                .push(LayerFile { name: HeldLayer { layer, first: replica, last: replica }, writes: Writes::new() }),
+            None => files.push(LayerFile { name: HeldLayer::new(layer, replica), writes: Writes::new() }),
         }
         self.report_files(server);
     }
@@ -78,14 +77,27 @@ impl Simulation {
         self.require_unused(server, name)?;
         let layer = name.layer;
         self.servers[server].disk.layers.retain(|file| file.name != name);
-        // While a lost node returns, two replicas write. The files of one of them are given up.
-        let has_other_files =
-            self.servers.iter().flat_map(|other| &other.disk.layers).any(|file| file.name.layer == layer);
-        if has_other_files && self.data.layers.stored.get(&layer).is_some_and(|(home, _)| *home == (server, name.first))
+        let mut others = self.servers.iter().flat_map(|other| &other.disk.layers).map(|file| file.name);
+        let has_later_state = others.any(|other| other.is_same_file(&name) && other.last > name.last);
+        let is_declared = self.leader_view().is_some_and(|view| {
+            let current = view.model.apps.get(&layer.app).map(|app| app.current.digest);
+            current.is_some_and(|spec| self.layer_of(layer.app, spec) == Some(layer))
+        });
+        self.invariants
+            .require(has_later_state || !is_declared, 25, || format!("the only copy of {name:?} is deleted"));
+        if has_later_state && self.data.layers.stored.get(&layer).is_some_and(|(home, _)| *home == (server, name.first))
         {
             self.data.layers.stored.remove(&layer);
         }
         self.counts.count("stored layers deleted");
+        self.report_files(server);
+        Ok(TaskResult::Done)
+    }
+
+    pub(super) fn rank_layer(&mut self, server: ServerIndex, name: HeldLayer) -> Result<TaskResult, String> {
+        self.require_unused(server, name)?;
+        let files = self.servers[server].disk.layers.iter_mut().map(|file| &mut file.name);
+        files.filter(|old| HeldLayer { rank: name.rank, ..**old } == name).for_each(|old| *old = name);
         self.report_files(server);
         Ok(TaskResult::Done)
     }
@@ -155,7 +167,7 @@ impl Simulation {
         else {
             return;
         };
-        let known = || view.state.volumes.layers_of(app).filter(|(file, _)| file.layer == layer);
+        let known = || view.state.volumes.files_of_layer(layer);
         let is_missed = |home: &NodeId| {
             let Some((newest, _)) = known().find(|(_, at)| at == home) else { return false };
             let is_newest = known().all(|(file, _)| file.first == *first && file.last <= newest.last);

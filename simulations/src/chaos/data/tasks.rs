@@ -29,7 +29,10 @@ impl Simulation {
         let nodes = match &task {
             Task::Stage { data: StagedData::File { node: from, .. }, node, .. } => vec![*from, *node],
             Task::CopyLayer { from, to, .. } => vec![*from, *to],
-            Task::Volume { node, .. } | Task::DeleteLayer { node, .. } | Task::Stage { node, .. } => vec![*node],
+            Task::Volume { node, .. }
+            | Task::DeleteLayer { node, .. }
+            | Task::RankLayer { node, .. }
+            | Task::Stage { node, .. } => vec![*node],
             Task::DistributeKey
             | Task::ResealSecrets
             | Task::ReadCertificates(_)
@@ -80,6 +83,7 @@ impl Simulation {
                 self.change_file(server, &label, action, files_of.as_ref())
             }
             (Task::DeleteLayer { layer, .. }, _, &[server]) => self.delete_layer(server, layer),
+            (Task::RankLayer { layer, .. }, _, &[server]) => self.rank_layer(server, layer),
             (Task::Stage { label, size, .. }, Some(content), &[.., server]) => {
                 self.stage_file(server, &label, size, content)
             }

@@ -64,13 +64,18 @@ impl Services {
         }
     }
 
-    /// Returns the id of a node, also after its removal, and the volumes that have data there.
+    /// Returns the id of a node, also after its removal, and the volumes and services that have data there.
     pub(crate) async fn node_with_volumes(&self, name: String) -> Result<NodeChanged, Status> {
         let read = move |core: &Core| {
             let node =
                 core.view().find_node(&name).or_else(|| core.view().find_removed_node(&name)).unwrap_or_default();
-            let stranded = core.view().cluster().map(|view| view.stranded_with(node));
-            NodeChanged { id: node.0, stranded_volumes: stranded.into_iter().flatten().collect(), ..Default::default() }
+            let view = core.view().cluster();
+            NodeChanged {
+                id: node.0,
+                stranded_volumes: view.iter().flat_map(|view| view.stranded_with(node)).collect(),
+                stranded_services: view.iter().flat_map(|view| view.services_stranded_with(node)).collect(),
+                ..Default::default()
+            }
         };
         self.driver.read(read).await
     }

@@ -56,9 +56,12 @@ fn a_volume_is_filled_before_the_first_start_and_outlasts_its_project() {
     cli.json(&["cp", &format!("{source}/sub/."), "shop-db:/data"]);
     assert_eq!(text(&cli.exec("shop-db", &["busybox", "cat", "/data/.wh.file"]).stdout), "rows");
 
+    // An app that is called as the project gets this name for its `VOLUME`.
+    cli.json(&["volume", "fill", "shop--var-data", &format!("{source}/sub"), "--size", "16Mi"]);
     let removed = cli.json(&["project", "rm", "shop", "--volumes"]);
-    assert_eq!([&removed["volumes"][0], &removed["kept_volumes"][0]], ["shop-data", "shop-old"]);
-    assert_eq!(cli.rows(&["volume", "ls"]).len(), 1);
+    assert_eq!(removed["volumes"], serde_json::json!(["shop-data"]));
+    assert_eq!(removed["kept_volumes"], serde_json::json!(["shop--var-data", "shop-old"]));
+    assert_eq!(cli.rows(&["volume", "ls"]).len(), 2);
     cli.fails(&["project", "stop", "shop"], "has no project");
     cli.apply(&crate::sleeper("last", 1), &["--wait"]);
     cluster.end();
@@ -120,11 +123,27 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
         cli.json(&["uncordon", &node]);
     }
 
-    // The second replica has files of its own, and is the one that goes.
-    cli.json(&["scale", "shop-web", "2", "--wait"]);
-    cli.json(&["scale", "shop-web", "1", "--wait"]);
-    cli.json(&["restart", "shop-web", "--wait"]);
+    // So do those of a stopped service.
+    let node = field(&cli.replicas("shop-web")[0], "node");
+    cli.json(&["project", "stop", "shop"]);
+    assert_eq!(cli.json(&["node", "rm", &node, "--dry-run"])["stranded_services"][0], "default/shop-web");
+    cli.json(&["drain", &node, "--wait"]);
+    assert_eq!(cli.json(&["node", "rm", &node, "--dry-run"])["stranded_services"], serde_json::json!([]));
+    cli.json(&["project", "start", "shop"]);
     is_kept();
+    cli.json(&["uncordon", &node]);
+
+    // Further replicas have files of their own, which are kept as orphans.
+    cli.json(&["scale", "shop-web", "2", "--wait"]);
+    cli.json(&["restart", "shop-web", "--wait"]);
+    cli.json(&["scale", "shop-web", "1", "--wait"]);
+    is_kept();
+    let orphan =
+        || eventually(|| cli.rows(&["orphan", "ls"]).first().map(|row| field(row, "orphan")).ok_or("none".to_owned()));
+    cli.json(&["orphan", "adopt", &orphan()]);
+    until_prints(&cli, "shop-web", "busybox test -e /settings || echo other", "other");
+    cli.json(&["orphan", "rm", &orphan()]);
+    assert_eq!(shell(&cli, "shop-web", "echo set >/settings"), "");
 
     cli.apply(&compose(998, "two"), &["--wait"]);
     until_prints(&cli, "shop-web", "cat /www/index.html; busybox test -e /settings || echo new", "busybox serves\nnew");
@@ -192,6 +211,39 @@ fn a_large_writable_folder_travels_in_the_image() {
         let applied = project.command("apply -f . --build --wait").output().expect("it was built");
         assert!(applied.status.success(), "{applied:?}");
         assert_eq!(shell(cli, "shop-web", "echo -n - >>/app/upload; busybox cat /app/code /app/upload"), expected);
+    }
+    project.cluster.end();
+}
+
+#[test]
+fn writable_folders_belong_to_the_user_that_the_service_becomes_and_a_large_one_changes_no_other_file() {
+    machine(&["busybox", "buildah", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let run = |line: &str| {
+        let output = project.command(line).output().expect("it was built");
+        assert!(output.status.success(), "{output:?}");
+    };
+    project.write(
+        "web/Dockerfile",
+        "FROM scratch\nCOPY busybox /bin/sh\nCOPY busybox /bin/\nCOPY --chown=33:33 busybox /www/\n",
+    );
+    run("image build -t localhost/base web");
+    let mounts = "[./themes:/www/themes, ./conf:/conf, ./cache:/cache]";
+    let service = format!("{{image: localhost/base, init: true, command: busybox sleep 999, volumes: {mounts}}}");
+    let volumes =
+        ["themes", "conf", "cache"].map(|name| format!("dir-{name}: {{x-bellows: {{size: 16Mi}}}}")).join(", ");
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
+    ["themes/a", "conf/a", "cache/sub/a"].iter().for_each(|name| project.write(name, "a"));
+    lchown(project.path("cache/sub"), Some(82), Some(82)).expect("the test runs as root");
+
+    // The folder is small at first, and then travels in the image.
+    for (size, expected) in [(1, "-"), (300 << 10, "--"), (301 << 10, "---")] {
+        project.write("themes/a", &"a".repeat(size));
+        run("apply -f . --wait");
+        let script = "echo -n - >>/notes; busybox stat -c %u /www/themes /conf /cache; busybox stat -c %s /www/themes/a; \
+                      busybox cat /notes";
+        assert_eq!(shell(cli, "shop-web", script), format!("33\n0\n82\n{size}\n{expected}"));
     }
     project.cluster.end();
 }
