@@ -294,7 +294,14 @@ impl Driver {
         let (records, effects): (Vec<Effect>, Vec<Effect>) =
             effects.into_iter().partition(|effect| matches!(effect, Effect::Persist(_)));
         let record = |effect| if let Effect::Persist(record) = effect { Some(record) } else { None };
-        self.persist(records.into_iter().filter_map(record).collect())?;
+        let records: Vec<Record> = records.into_iter().filter_map(record).collect();
+        // A replica's stored layer is free before the leader learns of its end and orders a successor.
+        for record in &records {
+            if let Record::Ended { replica, .. } = record {
+                self.mounts.volumes.release_layer(*replica);
+            }
+        }
+        self.persist(records)?;
         // No request may reach a parked replica once it is reported as such, frozen or stopped.
         let (endpoints, effects): (Vec<Effect>, Vec<Effect>) =
             effects.into_iter().partition(|effect| matches!(effect, Effect::PublishEndpoint(_)));

@@ -80,7 +80,6 @@ impl Driver {
     pub(super) fn publish_endpoint(&self, endpoint: ReplicaEndpoint) {
         let ReplicaEndpoint { id: replica, app, attempt, address, ready, parked, standby, ended } = endpoint;
         if ended {
-            self.mounts.volumes.release_layer(replica);
             return self.data_plane.remove_local_replica(replica);
         }
         let trial = self.core.was_started_for_trial(replica);
