@@ -261,7 +261,7 @@ impl<'a> View<'a> {
             node_name: self.node_name(replica.node),
             state: state_word(replica).to_owned(),
             lifecycle: observed.lifecycle,
-            ready: observed.ready && replica.is_awake(),
+            ready: observed.ready && replica.is_awake() && replica.reachability != Reachability::Lost,
             parked: observed.parked,
             activity: observed.activity,
             address: observed.address.clone(),
