@@ -83,17 +83,19 @@ fn return_to_files(ctx: &mut LeaderContext<'_>, app: AppId) {
     let Some(declared) = view.model.apps.get(&app).filter(|_| view.wanted(app) == 1) else { return };
     let spec = &declared.serving().spec;
     let own = layer_of(&view, app, spec).and_then(|layer| first_file(&view, layer, |node| !view.is_gone(node)));
-    let Some((own, home)) = own.filter(|(_, home)| view.is_connected(*home) && is_usable(&view, *home, spec)) else {
-        return;
-    };
+    let Some((own, home)) = own.filter(|(_, home)| is_usable(&view, *home, spec)) else { return };
+    let Some(session) = view.state.node(home).and_then(|status| status.live_session()) else { return };
+    let attempt = Some((own, session.id));
     let [replica] = users_of_layer(&view, app, spec).collect::<Vec<_>>()[..] else { return };
     let is_its_file = |(file, node): &(HeldLayer, NodeId)| (file.last, *node) == (replica.id, replica.node);
     let used = view.state.volumes.files_of_layer(own.layer).find(is_its_file);
-    if replica.stays() && used.is_some_and(|(file, _)| !file.is_same_file(&own)) {
+    let is_new = view.state.apps.get(&app).is_some_and(|status| status.returned_to != attempt);
+    if is_new && replica.stays() && used.is_some_and(|(file, _)| !file.is_same_file(&own)) {
         let text = format!(
             "the service returns to its files on {}, and `bellows orphan ls` keeps those of this replica",
             view.node_name(home)
         );
         replacements::replace_one(ctx, replica.id, Reason::new("files_back", text));
+        ctx.state.apps.entry(app).or_default().returned_to = attempt;
     }
 }

@@ -19,12 +19,13 @@ use super::routes::{PublishedApp, RouteTable};
 use super::scaling::ScalingState;
 use super::standby::AppStandby;
 use super::trial::TrialStatus;
-use crate::ids::{AppId, NodeId, ReplicaId, RevisionNumber};
+use crate::ids::{AppId, NodeId, ReplicaId, RevisionNumber, SessionId};
 use crate::model::TerminatedReplica;
 use bellows_types::ExitStatus;
 use bellows_types::app::{DockerHealth, DockerState};
 use bellows_types::time::Timestamp;
 use bellows_types::units::Millis;
+use bellows_types::volume::HeldLayer;
 
 /// Outlives the declaration while replicas of a removed app run.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -43,6 +44,8 @@ pub struct AppStatus {
     pub keeps_old_ports: bool,
     /// The `VOLUME`s of the image of an app that an earlier release has stored.
     pub image_folders: Vec<String>,
+    /// The stored layer for which a replica was last replaced, and the session of its agent. That is tried only once.
+    pub returned_to: Option<(HeldLayer, SessionId)>,
     /// See `AppSpec::takes_jobs`.
     pub is_worker: bool,
     /// Its replicas when `drain_deadline` was lowered. A stopping one stays here until the leader has sent its agent the new stop order.

@@ -247,6 +247,20 @@ fn a_service_returns_to_its_files_with_their_node_and_those_of_its_stand_in_are_
 }
 
 #[test]
+fn a_replica_is_replaced_only_once_for_files_that_its_agent_does_not_hand_over() {
+    let (mut cluster, home) = cluster();
+    let layer = cluster.agents[&home].facts.volumes.layers[0].layer;
+    let id = cluster.running(cluster.app("blog"))[0];
+    deploy(&mut cluster, Request::RestartReplica { id });
+    for is_replaced in [true, false] {
+        let replica = cluster.running(cluster.app("blog"))[0];
+        report(&mut cluster, home, HeldLayer::new(layer, replica));
+        cluster.run(A_WHILE);
+        assert_eq!(cluster.running(cluster.app("blog")) != [replica], is_replaced);
+    }
+}
+
+#[test]
 fn a_drain_moves_the_files_of_a_stopped_service() {
     let (mut cluster, home) = cluster();
     let stranded =
