@@ -136,16 +136,21 @@ fn check_not_replaced(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> R
     let VolumeMount { name, path, .. } = earlier;
     Err(Refusal::Conflict(format!(
         "the data of {path} is in volume {name}, and the new volume {} would start without it. To keep the data, mount a \
-         volume with `name: {name}` at {path}. To start empty, first run `bellows volume fill {} FOLDER` with an empty folder",
+         volume with `name: {name}` at {path}. To start empty, first run `bellows volume fill {} FOLDER{}` with an empty folder",
         mount.name,
         key_in_command(&key),
+        node_flag(model, spec, earlier),
     )))
 }
 
-/// Refuses an empty volume within one that Bellows has added.
+/// Refuses an empty volume within one that Bellows has added. One that follows a source is not empty.
 fn check_not_hidden(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Result<(), Refusal> {
+    let has_source = |mount: &VolumeMount| {
+        mount.on_new_image == OnNewImage::Update
+            || spec.template.main.mounts.files.iter().any(|file| file.path == mount.path)
+    };
     let is_empty_within = |(key, mount): &(String, &VolumeMount)| {
-        is_within(&mount.path, &earlier.path) && !model.volumes.contains_key(key)
+        is_within(&mount.path, &earlier.path) && !model.volumes.contains_key(key) && !has_source(mount)
     };
     let hiding = volume_keys(spec).zip(spec.volumes()).find(is_empty_within);
     let Some((key, VolumeMount { name, path, .. })) = hiding.filter(|_| !spec.disposable.contains(&earlier.path))
@@ -154,11 +159,19 @@ fn check_not_hidden(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Res
     };
     Err(Refusal::Conflict(format!(
         "the new volume {name} would hide the files that volume {} has in {path}. To keep them, first run `bellows volume \
-         fill {} {}:{path}`. To start empty, name an empty folder instead",
+         fill {} {}:{path}{}`. To start empty, name an empty folder instead",
         earlier.name,
         key_in_command(&key),
         spec.name,
+        node_flag(model, spec, earlier),
     )))
+}
+
+/// Returns the flag that puts a new volume beside this one, because an app needs all its volumes on one node.
+pub(super) fn node_flag(model: &Model, spec: &AppSpec, beside: &VolumeMount) -> String {
+    let record = model.volumes.get(&object_key(&spec.tenant, &beside.name));
+    let node = record.and_then(|record| model.nodes.get(&record.node));
+    node.map(|node| format!(" --node {}", node.name)).unwrap_or_default()
 }
 
 /// Refuses to let replicas write to one `VOLUME` unless the author has said so, or they do that already.

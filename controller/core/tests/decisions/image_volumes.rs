@@ -146,7 +146,12 @@ fn a_new_volume_does_not_hide_one_that_was_added_for_the_image() {
         with_folders(spec, &["/data"])
     };
     refuse(&mut cluster, named("own", "/data"), "`name: db--data`");
-    refuse(&mut cluster, named("own", "/data/uploads"), "fill own db:/data/uploads");
+    refuse(&mut cluster, named("own", "/data/uploads"), "fill own db:/data/uploads --node n");
+    let mut with_source = named("theme", "/data/theme");
+    if let Request::Apply { apps, .. } = &mut with_source {
+        apps[0].spec.template.main.mounts.volumes[0].on_new_image = OnNewImage::Update;
+    }
+    cluster.accept(with_source);
     cluster.accept(named("db--data", "/data"));
 }
 

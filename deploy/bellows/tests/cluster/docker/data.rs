@@ -105,6 +105,16 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
     cluster.agents.iter_mut().for_each(ClusterProcess::start_again);
     is_kept();
 
+    // The servers boot again, so the next replica is a new one.
+    let boot = cluster.state().join("boot_id");
+    fs::write(&boot, "00000000-0000-4000-8000-000000000002\n").expect("writable");
+    let script = format!("mount --bind {} /proc/sys/kernel/random/boot_id && exec \"$0\" \"$@\"", boot.display());
+    let programs = cluster.replica_processes().programs;
+    cluster.agents.iter_mut().for_each(ClusterProcess::kill);
+    programs.iter().for_each(|program| kill_process(program.process));
+    cluster.agents.iter_mut().for_each(|agent| agent.restart_through(&["unshare", "--mount", "sh", "-c", &script]));
+    is_kept();
+
     let layers = || Command::new("find").arg(cluster.state()).args(["-path", "*/layers/*.*-*"]).output();
     let until_layers = |count: usize| {
         eventually(|| {
@@ -194,6 +204,20 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
         "cd /conf; echo $(busybox grep -r . .both* * | busybox sed -E 's/-[0-9a-f]{16}:/-RANDOM:/' | busybox sort)";
     assert_eq!([shell(cli, "shop-web", list).trim(), shell(cli, "shop-reader", list).trim()], [expected; 2]);
     assert_eq!(outside.read_dir().expect("readable").count(), 0, "the service's link was followed");
+
+    // A renamed folder is refused until its volume has the service's files.
+    fs::rename(project.path("conf"), project.path("etc")).expect("ours");
+    let file = fs::read_to_string(project.path("compose.yaml")).expect("readable");
+    project.write("compose.yaml", &file.replace("./conf", "./etc").replace("dir-conf", "dir-etc"));
+    let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
+    let steps: Vec<_> = refusal.split('`').filter_map(|part| part.strip_prefix("bellows ")).take(2).collect();
+    assert_eq!(steps.len(), 2, "{refusal}");
+    for step in steps {
+        let output = project.command(step).output().expect("it was built");
+        assert!(output.status.success(), "{step}: {output:?}");
+    }
+    apply();
+    assert_eq!(shell(cli, "shop-web", list).trim(), expected);
     project.cluster.end();
 }
 
@@ -226,13 +250,14 @@ fn writable_folders_belong_to_the_user_that_the_service_becomes_and_a_large_one_
     };
     project.write(
         "web/Dockerfile",
-        "FROM scratch\nCOPY busybox /bin/sh\nCOPY busybox /bin/\nCOPY --chown=33:33 busybox /www/\n",
+        "FROM scratch\nCOPY busybox /bin/sh\nCOPY busybox /bin/\nCOPY --chown=33:33 busybox /www/\nVOLUME /www\n",
     );
     run("image build -t localhost/base web");
     let mounts = "[./themes:/www/themes, ./conf:/conf, ./cache:/cache]";
     let service = format!("{{image: localhost/base, init: true, command: busybox sleep 999, volumes: {mounts}}}");
-    let volumes =
-        ["themes", "conf", "cache"].map(|name| format!("dir-{name}: {{x-bellows: {{size: 16Mi}}}}")).join(", ");
+    let volumes = ["dir-themes", "dir-conf", "dir-cache", "web--www"]
+        .map(|name| format!("{name}: {{x-bellows: {{size: 16Mi}}}}"))
+        .join(", ");
     project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
     ["themes/a", "conf/a", "cache/sub/a"].iter().for_each(|name| project.write(name, "a"));
     lchown(project.path("cache/sub"), Some(82), Some(82)).expect("the test runs as root");
