@@ -7,8 +7,11 @@ use super::{Release, utf8, without_retired_field, words};
 use crate::eventually;
 
 /// Returns a client with a credential file of the release. Call [`renew_all`] first, because the accounts have expired.
-pub fn client(release: Release, name: &str) -> Cli {
-    Cli::new(&release.path(&format!("data/credentials/{name}.json")))
+pub fn client(cluster: &ReleasedCluster, name: &str) -> Cli {
+    // Commands write the current controllers into the file.
+    let copy = cluster.folder.path().join(format!("{name}.json"));
+    std::fs::write(&copy, cluster.release.text(&format!("data/credentials/{name}.json"))).expect("writable");
+    Cli::new(&copy)
 }
 
 /// Renews all users and tokens. Their credentials stay the same.
@@ -43,12 +46,12 @@ pub fn credentials_keep_their_permissions(release: Release) {
     for (name, tenant) in
         [("ann", None), ("ci", Some("team-b")), ("user-1", Some("team-b")), ("user-2", Some("team-b"))]
     {
-        let me = client(release, name).json(&["whoami"]);
+        let me = client(&cluster, name).json(&["whoami"]);
         assert_eq!([&me["name"], &me["role"]], [name, "deployer"], "{me}");
         assert_eq!(me["tenant"].as_str(), tenant, "{me}");
     }
     for name in ["revoked-1", "revoked-2", "leaked"] {
-        client(release, name).fails(&["apps"], "revoked");
+        client(&cluster, name).fails(&["apps"], "revoked");
     }
     for name in ["scaler-1", "scaler-2"] {
         assert_eq!(status_of_scaling(&cluster, name, "many"), "200");
@@ -56,7 +59,7 @@ pub fn credentials_keep_their_permissions(release: Release) {
     }
 
     // The changelog names this refusal.
-    let ann = client(release, "ann");
+    let ann = client(&cluster, "ann");
     ann.fails(&["apply", "-f", utf8(&release.path("apps.yaml"))], "concurrency.target is no longer a field");
     let applied = ann.apply(&without_retired_field(&release.text("apps.yaml")), &[]);
     let applied = applied.as_array().expect("a list");
@@ -84,7 +87,7 @@ pub fn the_node_repeats_a_revocation_after_a_restore(release: Release) {
         if tokens == ["scaler-1", "scaler-2", "ci"] { Ok(()) } else { Err(format!("{tokens:?}")) }
     });
     renew_all(&cluster);
-    assert_eq!(client(release, "ci").json(&["whoami"])["name"], "ci");
-    client(release, "leaked").fails(&["apps"], "revoked");
+    assert_eq!(client(&cluster, "ci").json(&["whoami"])["name"], "ci");
+    client(&cluster, "leaked").fails(&["apps"], "revoked");
     cluster.end();
 }

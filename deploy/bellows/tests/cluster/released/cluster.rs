@@ -32,7 +32,7 @@ pub struct ReleasedCluster {
     pub cli: Cli,
     controllers: Vec<ClusterProcess>,
     agent: Option<ClusterProcess>,
-    folder: tempfile::TempDir,
+    pub folder: tempfile::TempDir,
 }
 
 impl ReleasedCluster {

@@ -21,7 +21,7 @@ pub fn the_project_runs_and_applying_it_again_changes_nothing(release: Release) 
     // The token that has deployed the project applies the same folder.
     accounts::renew_all(&cluster);
     let before = replicas(&cluster);
-    let applied = accounts::client(release, "ci").rows(&["apply", "-f", utf8(&release.path("shop")), "--wait"]);
+    let applied = accounts::client(&cluster, "ci").rows(&["apply", "-f", utf8(&release.path("shop")), "--wait"]);
     let changes = Vec::from_iter(applied.iter().map(|row| format!("{} {}", field(row, "app"), row["changed"])));
     assert_eq!(changes, ["shop-web false", "shop-db false", "shop-worker false", "shop-once false"]);
     assert_eq!(replicas(&cluster), before);
