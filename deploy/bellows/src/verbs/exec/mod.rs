@@ -176,8 +176,9 @@ pub async fn replica(
     if let Some(id) = id {
         return Ok(views::wire_replica_id(id));
     }
-    let usable = replicas.into_iter().filter(|replica| replica.ready || replica.standby() != Standby::Unspecified);
-    let best = usable.min_by_key(|replica| (!replica.ready, replica.standby() != Standby::SwappedOut));
+    // A replica whose node does not report comes last. The error for it names the node.
+    let usable = replicas.into_iter().filter(|one| one.ready || one.standby() != Standby::Unspecified || one.unknown);
+    let best = usable.min_by_key(|one| (one.unknown, !one.ready, one.standby() != Standby::SwappedOut));
     best.and_then(|replica| replica.id).ok_or_else(|| {
         Failure::not_found(format!("app \"{subject}\" has no ready replica")).hint(format!(
             "`bellows replicas {subject}` lists its replicas; `bellows exec ID` works with any running one"
