@@ -61,7 +61,7 @@ impl Controller {
 
     async fn start_tasks(config: ControllerConfig) -> Result<Self, StartError> {
         // rustls uses the process's default provider. An error means that it is already set.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = bellows_client::crypto_provider().install_default();
         let (stop, stopped) = watch::channel(false);
         let threads = ControllerThreads::start()?;
         let ControllerParts {

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use axum::serve::Listener;
 use bellows_client::RAFT_SERVER_NAME;
+use bellows_client::crypto_provider;
 use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
-use rustls::{RootCertStore, ServerConfig};
+use rustls::{ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -66,6 +67,11 @@ pub(crate) struct ClientListener {
     handshakes: JoinSet<io::Result<ClientStream>>,
 }
 
+fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
+    let builder = ServerConfig::builder_with_provider(crypto_provider().into());
+    builder.with_safe_default_protocol_versions().expect("the provider has ciphers for TLS 1.2 and 1.3")
+}
+
 impl ClientListener {
     /// Client certificates are optional, because tokens and joins have none.
     pub(crate) fn for_grpc(
@@ -76,15 +82,18 @@ impl ClientListener {
     ) -> Result<Self, AuthorityError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates([authority.certificate_der.clone()]);
-        let verifier = WebPkiClientVerifier::builder(roots.into()).allow_unauthenticated().build();
-        let verifier = verifier.map_err(|error| AuthorityError::Unusable(io::Error::other(error)))?;
-        let mut config = ServerConfig::builder().with_client_cert_verifier(verifier).with_cert_resolver(own);
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), crypto_provider().into());
+        let verifier = verifier
+            .allow_unauthenticated()
+            .build()
+            .map_err(|error| AuthorityError::Unusable(io::Error::other(error)))?;
+        let mut config = server_builder().with_client_cert_verifier(verifier).with_cert_resolver(own);
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self::new(tcp, config, Some(runtimes)))
     }
 
     pub(crate) fn for_http(tcp: TcpListener, own: Arc<dyn ResolvesServerCert>) -> Self {
-        Self::new(tcp, ServerConfig::builder().with_no_client_auth().with_cert_resolver(own), None)
+        Self::new(tcp, server_builder().with_no_client_auth().with_cert_resolver(own), None)
     }
 
     fn new(tcp: TcpListener, config: ServerConfig, runtimes: Option<ConnectionRuntimes>) -> Self {

@@ -39,7 +39,8 @@ fn code(answer: isize) -> usize {
 /// # Safety
 /// See memcmp in C. The compiler calls it for comparisons.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn bcmp(a: *const u8, b: *const u8, n: usize) -> i32 {
+unsafe extern "C" fn bcmp(a: *const core::ffi::c_void, b: *const core::ffi::c_void, n: usize) -> i32 {
+    let (a, b) = (a.cast::<u8>(), b.cast::<u8>());
     let mut i = 0;
     while i < n {
         // SAFETY: within the n bytes that the caller guarantees. Volatile, because the compiler would turn the loop into a call to bcmp.

@@ -2,6 +2,7 @@
 // each uses a part of it.
 
 use core::arch::{asm, global_asm};
+use core::ffi;
 
 #[cfg(target_arch = "x86_64")]
 global_asm!(
@@ -123,7 +124,7 @@ extern "C" fn rust_eh_personality() {}
 /// # Safety
 /// As strlen in C.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn strlen(text: *const u8) -> usize {
+unsafe extern "C" fn strlen(text: *const ffi::c_char) -> usize {
     let mut length = 0;
     // SAFETY: the text ends with a NUL byte. Volatile, else the compiler replaces the loop by a call of strlen.
     while unsafe { text.add(length).read_volatile() } != 0 {
@@ -135,11 +136,11 @@ unsafe extern "C" fn strlen(text: *const u8) -> usize {
 /// # Safety
 /// As memcpy in C.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn memcpy(to: *mut u8, from: *const u8, n: usize) -> *mut u8 {
+unsafe extern "C" fn memcpy(to: *mut ffi::c_void, from: *const ffi::c_void, n: usize) -> *mut ffi::c_void {
     let mut i = 0;
     while i < n {
         // SAFETY: within the n bytes that the caller vouches for. Volatile, else the compiler replaces the loop by a call of memcpy.
-        unsafe { to.add(i).write_volatile(from.add(i).read_volatile()) };
+        unsafe { to.cast::<u8>().add(i).write_volatile(from.cast::<u8>().add(i).read_volatile()) };
         i += 1;
     }
     to
@@ -148,11 +149,11 @@ unsafe extern "C" fn memcpy(to: *mut u8, from: *const u8, n: usize) -> *mut u8 {
 /// # Safety
 /// As memset in C.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn memset(to: *mut u8, byte: i32, n: usize) -> *mut u8 {
+unsafe extern "C" fn memset(to: *mut ffi::c_void, byte: i32, n: usize) -> *mut ffi::c_void {
     let mut i = 0;
     while i < n {
         // SAFETY: within the n bytes that the caller vouches for. Volatile as above.
-        unsafe { to.add(i).write_volatile(byte as u8) };
+        unsafe { to.cast::<u8>().add(i).write_volatile(byte as u8) };
         i += 1;
     }
     to

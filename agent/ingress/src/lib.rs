@@ -53,7 +53,7 @@ pub use config::{IngressConfig, IngressError, Timeouts};
 pub use connections::ports::{ListenerRole, check_available, open_listeners};
 pub use handover::{DirectRequestWatch, DirectRequests};
 pub use link::{LinkCheckError, LinkChecker, LinkError, LinkIdentity};
-pub use tls::{CertificateFolder, CertificatePem, TlsConfig, TlsError};
+pub use tls::{CertificateFolder, CertificatePem, TlsConfig, TlsError, crypto_provider};
 pub use trusted_proxies::{ProxyRange, ProxyRangeError, TrustedProxies};
 
 use http1::upstream::{ConnectionCounts, ConnectionPool};

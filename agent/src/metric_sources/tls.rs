@@ -34,7 +34,7 @@ pub(super) async fn handshake(
         Some(own) => Arc::new(own),
         None => NODE_ROOTS.clone(),
     };
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(bellows_client::crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let connector = TlsConnector::from(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()));
     let name = ServerName::try_from(host.to_owned()).map_err(|error| format!("{host}: {error}"))?;
@@ -83,7 +83,7 @@ mod tests {
     }
 
     async fn error_for(certificate: Vec<u8>, key: &KeyPair, ca_pem: Option<&str>) -> String {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(bellows_client::crypto_provider());
         let key = provider.key_provider.load_private_key(PrivatePkcs8KeyDer::from(key.serialize_der()).into());
         let served = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.into()], key.expect("a valid key")));
         let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();

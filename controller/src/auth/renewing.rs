@@ -62,7 +62,7 @@ pub(crate) fn certified_key(pem: &str) -> io::Result<CertifiedKey> {
     let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(io::Error::other)?;
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
         .map_err(|_| io::Error::other("it has no private key; append the key to the certificates"))?;
-    CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider()).map_err(io::Error::other)
+    CertifiedKey::from_der(chain, key, &bellows_client::crypto_provider()).map_err(io::Error::other)
 }
 
 impl ResolvesServerCert for RenewingCertificate {

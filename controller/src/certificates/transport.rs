@@ -55,7 +55,7 @@ pub(super) struct AcmeTransport {
 impl AcmeTransport {
     pub(super) fn new(settings: &AcmeSettings) -> Result<Self, reqwest::Error> {
         // An error means that the provider is already set.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = bellows_client::crypto_provider().install_default();
         let roots = Certificate::from_pem_bundle(settings.ca_pem.as_deref().unwrap_or_default().as_bytes())?;
         let builder = || http_client_builder().timeout(REQUEST_TIMEOUT).https_only(true);
         // The first fails on a server without system certificates.

@@ -47,9 +47,9 @@ impl ImageService {
     /// Fetches images from other members. Only the leader asks registries.
     async fn copy_regularly(&self) {
         let mut complete = BTreeSet::new();
-        for round in 0_u64.. {
+        for round in (0..RECHECK_ROUNDS).cycle() {
             tokio::time::sleep(COPY_INTERVAL).await;
-            if round % RECHECK_ROUNDS == 0 {
+            if round == 0 {
                 complete.clear();
             }
             let reported = self.reported_architectures();

@@ -10,6 +10,7 @@ use bellows_image::Store;
 use bellows_proto::log::BackupState;
 use bellows_types::Timestamp;
 use bellows_types::backup::BackupSubject;
+use digest_io::IoWrapper;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -110,9 +111,9 @@ pub(super) fn unpack_blobs(source: &BackupSource<'_>, state: &BackupState, store
 }
 
 fn check_digest(mut data: impl Read, expected: &str, what: &str) -> io::Result<()> {
-    let mut digest = Sha256::new();
+    let mut digest = IoWrapper(Sha256::new());
     io::copy(&mut data, &mut digest)?;
-    if hex::encode(digest.finalize()) == expected {
+    if hex::encode(digest.0.finalize()) == expected {
         Ok(())
     } else {
         Err(io::Error::other(format!("the checksum of {what} is wrong")))

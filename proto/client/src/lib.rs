@@ -30,6 +30,12 @@ pub const WARNING_HEADER: &str = "bellows-warning";
 /// clients usually renew.
 pub const EXPIRY_WARNING_MS: u64 = 21 * 86_400_000;
 
+/// Returns the cryptography for TLS.
+#[expect(deprecated, reason = "the provider with post-quantum key exchange, AWS-LC, is a large C library to build")]
+pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Returns the leader's address if the error names one.
 pub fn leader_address(status: &Status) -> Option<String> {
     let leader = status.metadata().get(LEADER_HEADER)?.to_str().ok()?;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring;
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -20,7 +19,7 @@ impl AnyController {
         let mut roots = RootCertStore::empty();
         // Without a valid certificate, the builder fails.
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authority_pem.as_bytes()).flatten());
-        WebPkiServerVerifier::builder_with_provider(roots.into(), ring::default_provider().into()).build().map(Self)
+        WebPkiServerVerifier::builder_with_provider(roots.into(), crate::crypto_provider().into()).build().map(Self)
     }
 }
 

@@ -21,39 +21,48 @@ macro_rules! number_id {
 
 number_id!(
     /// Assigned when the node joins, never reused.
-    NodeId(u32), "n"
+    NodeId(u32),
+    "n"
 );
 number_id!(
     /// Assigned when the app is first applied, never reused.
-    AppId(u32), "a"
+    AppId(u32),
+    "a"
 );
 number_id!(
     /// Counts an app's specs from 1.
-    RevisionNumber(u32), ""
+    RevisionNumber(u32),
+    ""
 );
 number_id!(
     /// Counts the accepted changes of an app (spec or replica count) from 1. Clients name the one they expect.
-    Generation(u64), ""
+    Generation(u64),
+    ""
 );
 number_id!(
     /// One connection of one agent to one leader. Unique within a fence.
-    SessionId(u64), "s"
+    SessionId(u64),
+    "s"
 );
 number_id!(
     /// Counts the orders of a session from 1.
-    OrderSequence(u64), ""
+    OrderSequence(u64),
+    ""
 );
 number_id!(
     /// Assigned when the volume is created, never reused. 0: a release without ids has created it.
-    VolumeId(u64), "v"
+    VolumeId(u64),
+    "v"
 );
 number_id!(
     /// Rises with every move and restore of a volume. Counts through the cluster, so that no two volumes or copies of their data share one.
-    VolumeGeneration(u64), ""
+    VolumeGeneration(u64),
+    ""
 );
 number_id!(
     /// Assigned when the operation starts, never reused.
-    OperationId(u64), ""
+    OperationId(u64),
+    ""
 );
 
 // The agents' journals store these types: a renamed field needs `#[serde(rename)]` with its old name.

@@ -31,16 +31,19 @@ macro_rules! unit {
 
 unit!(
     /// Thousandths of one CPU.
-    CpuMilli(u64), format_cpu
+    CpuMilli(u64),
+    format_cpu
 );
 unit!(Bytes(u64), format_bytes);
 unit!(
     /// Thousandths of a whole.
-    Permille(u32), format_permille
+    Permille(u32),
+    format_permille
 );
 unit!(
     /// A duration in milliseconds.
-    Millis(u64), format_millis
+    Millis(u64),
+    format_millis
 );
 
 fn format_cpu(milli: u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -5,6 +5,7 @@ use std::io::{self, Seek, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use digest_io::IoWrapper;
 use rustix::fs::FlockOperation;
 use sha2::{Digest as _, Sha256};
 
@@ -38,9 +39,9 @@ impl Store {
             if self.has_blob(&blob.digest)? || self.take_from_node(&blob.digest)? {
                 return fs::remove_file(&path).map(|()| None).map_err(io_error("remove", &path));
             }
-            let mut hash = Sha256::new();
+            let mut hash = IoWrapper(Sha256::new());
             let received = io::copy(&mut file, &mut hash).map_err(io_error("read", &path))?;
-            return Ok(Some(PartialBlob { store: self.clone(), blob, path, file, hash, received }));
+            return Ok(Some(PartialBlob { store: self.clone(), blob, path, file, hash: hash.0, received }));
         }
     }
 
@@ -56,12 +57,12 @@ impl Store {
     /// Returns whether the blob was damaged. A node only examines its own downloads.
     pub fn remove_if_damaged(&self, digest: &Digest) -> Result<bool> {
         let path = if self.is_node { self.download_path(digest) } else { self.stored_path(digest) };
-        let mut hash = Sha256::new();
+        let mut hash = IoWrapper(Sha256::new());
         match File::open(&path).and_then(|mut file| io::copy(&mut file, &mut hash)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             read => read.map_err(io_error("read", &path))?,
         };
-        if Digest::finish(hash) == *digest {
+        if Digest::finish(hash.0) == *digest {
             return Ok(false);
         }
         remove_if_exists(&path).map(|()| true).map_err(io_error("remove", &path))

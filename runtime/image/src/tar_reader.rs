@@ -108,7 +108,7 @@ impl<R: Read> TarReader<R> {
     ) -> Result<VecDeque<(u64, u64)>, VisitError> {
         let mut segments = VecDeque::new();
         let mut add = |entries: &[u8]| {
-            for entry in entries.chunks_exact(24) {
+            for entry in entries.as_chunks::<24>().0 {
                 let (offset, length) = (size(&entry[..12])?, size(&entry[12..])?);
                 if length > 0 {
                     segments.push_back((offset, length));
@@ -134,7 +134,13 @@ impl<R: Read> TarReader<R> {
             _ => return Ok(VecDeque::from([(0, header.size)])),
         };
         header.size = sparse.size.ok_or_else(|| invalid("its real size is missing"))?;
-        Ok(numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).filter(|(_, length)| *length > 0).collect())
+        Ok(numbers
+            .as_chunks()
+            .0
+            .iter()
+            .map(|&[offset, length]| (offset, length))
+            .filter(|(_, length)| *length > 0)
+            .collect())
     }
 
     /// Reads the map of PAX sparse format 1.0: decimal lines before the content, padded to a block. The first is the number of pairs.

@@ -33,7 +33,7 @@ pub(crate) fn client_config(pem: &str) -> Result<ClientConfig, RegistryError> {
     trusted.extend(system.certs);
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trusted.iter().cloned());
-    let provider = crypto::ring::default_provider();
+    let provider = bellows_client::crypto_provider();
     let verifier = RegistryVerifier { trusted, roots, algorithms: provider.signature_verification_algorithms };
     Ok(ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()

@@ -132,7 +132,7 @@ pub struct StepFailure {
 }
 
 pub fn send<T: Serialize>(socket: BorrowedFd<'_>, message: &T, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let packet = postcard::to_stdvec(message).map_err(io::Error::other)?;
+    let packet = postcard::to_vec(message).map_err(io::Error::other)?;
     if packet.len() > PACKET_BYTES {
         return Err(io::Error::new(ErrorKind::InvalidInput, "arguments and environment are longer than 160 KiB"));
     }
@@ -196,7 +196,7 @@ mod tests {
         spec.extra_hosts = vec![("me".into(), None), ("mail".into(), Some([192, 0, 2, 1].into()))];
         let task = EnterTask::Unpack { path: "/srv/x".into(), must_be_directory: true };
         let request = LauncherRequest::Enter(Box::new(EnterRequest { spec, task, into_cgroup: true }));
-        let packet = postcard::to_stdvec(&request).expect("encoded");
+        let packet = postcard::to_vec(&request).expect("encoded");
         assert_eq!(decode::<LauncherRequest>(&packet).expect("read"), request);
 
         for length in 0..packet.len() {

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use libc::NETLINK_SOCK_DIAG;
 
 use super::connections::ConnectionListing;
 use super::netlink::Netlink;

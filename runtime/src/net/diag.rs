@@ -4,7 +4,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::BorrowedFd;
 
-use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use libc::NETLINK_SOCK_DIAG;
 
 use super::netlink::Netlink;
 use super::{ContainerNetwork, NetError};

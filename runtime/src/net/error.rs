@@ -9,7 +9,7 @@ use super::subnet::Ipv4Subnet;
 pub enum NetError {
     #[error("cannot open a netlink socket (protocol {protocol})")]
     Open {
-        protocol: isize,
+        protocol: i32,
         #[source]
         source: io::Error,
     },

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use libc::NETLINK_NETFILTER;
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::conntrack::NEEDS_MODULE;

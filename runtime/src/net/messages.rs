@@ -44,7 +44,7 @@ pub fn new_link(address: Ipv4Addr, name: String, namespace: BorrowedFd<'_>) -> L
         ONE_RX_QUEUE,
         LinkAttribute::LinkInfo(vec![
             LinkInfo::Kind(InfoKind::Veth),
-            LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
+            LinkInfo::Data(InfoData::Veth(vec![InfoVeth::Peer(peer)])),
         ]),
     ];
     (RouteNetlinkMessage::NewLink(link), NLM_F_CREATE | NLM_F_EXCL)
@@ -80,7 +80,7 @@ fn container_mac(address: Ipv4Addr) -> Vec<u8> {
 
 /// Disables ARP on veth links: both ends have permanent neighbour entries, so forged ARP messages have no effect.
 fn link_up(index: u32) -> LinkRequest {
-    let flags = if index == LOOPBACK_INDEX { LinkFlags::Up } else { LinkFlags::Up | LinkFlags::Noarp };
+    let flags = if index == LOOPBACK_INDEX { LinkFlags::Up } else { LinkFlags::Up | LinkFlags::NoArp };
     let mut link = LinkMessage::default();
     link.header.index = index;
     link.header.flags = flags;

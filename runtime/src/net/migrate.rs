@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use netlink_sys::protocols::NETLINK_ROUTE;
+use libc::NETLINK_ROUTE;
 
 use super::netlink::Netlink;
 use super::{NetError, messages};

@@ -3,9 +3,7 @@
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
-};
+use netlink_packet_core::{Emitable, NLM_F_ACK, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkMessagePayload};
 use netlink_sys::{Socket, SocketAddr};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{RecvFlags, recv, sockopt};
@@ -26,7 +24,7 @@ impl std::fmt::Debug for Netlink {
 }
 
 impl Netlink {
-    pub fn open(protocol: isize) -> Result<Self, NetError> {
+    pub fn open(protocol: i32) -> Result<Self, NetError> {
         let open = || {
             let socket = Socket::new(protocol)?;
             socket.connect(&SocketAddr::new(0, 0))?;
@@ -36,13 +34,15 @@ impl Netlink {
     }
 
     /// Sends all messages in one packet and waits for the last one's acknowledgement. Returns the first error. The kernel reports errors unasked.
-    pub fn request<T: NetlinkSerializable>(&self, messages: Vec<(T, u16)>) -> io::Result<()> {
+    pub fn request<T: NetlinkMessagePayload>(&self, messages: Vec<(T, u16)>) -> io::Result<()> {
         let mut packet = Vec::new();
         let count = messages.len() as u32;
         let first = self.reserve_numbers(count);
         for (number, (message, flags)) in (0..).zip(messages) {
             let ack = if number + 1 == count { NLM_F_ACK } else { 0 };
-            append(&mut packet, first.wrapping_add(number), message, flags | NLM_F_REQUEST | ack);
+            let header = NetlinkHeader::new(flags | NLM_F_REQUEST | ack, first.wrapping_add(number), 0);
+            NetlinkMessage::new(header, message.into()).emit(&mut packet).map_err(io::Error::other)?;
+            packet.resize(packet.len().next_multiple_of(4), 0);
         }
         self.socket.send(&packet, 0)?;
         let mut result = Ok(());
@@ -219,15 +219,4 @@ fn with_number(packet: &[u8], number: [u8; 4]) -> Vec<u8> {
         rest = rest.get_mut(length.next_multiple_of(4).max(NUMBER.end)..).unwrap_or_default();
     }
     all
-}
-
-fn append<T: NetlinkSerializable>(packet: &mut Vec<u8>, sequence: u32, message: T, flags: u16) {
-    let mut header = NetlinkHeader::default();
-    header.flags = flags;
-    header.sequence_number = sequence;
-    let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(message));
-    message.finalize();
-    let from = packet.len();
-    packet.resize(from + message.buffer_len().next_multiple_of(4), 0);
-    message.serialize(&mut packet[from..]);
 }

@@ -8,8 +8,8 @@ use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 
+use libc::NETLINK_ROUTE;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST};
-use netlink_sys::protocols::NETLINK_ROUTE;
 
 use super::NetError;
 use super::netlink::{Netlink, attribute};

@@ -217,7 +217,7 @@ mod tests {
         let server = listener.local_addr().expect("an address");
         let client = TcpStream::connect_timeout(&server, Duration::from_secs(10)).expect("connected");
         let ends = (client.local_addr().expect("an address"), server);
-        let diag = Netlink::open(netlink_sys::protocols::NETLINK_SOCK_DIAG).expect("opened");
+        let diag = Netlink::open(libc::NETLINK_SOCK_DIAG).expect("opened");
         let find = || {
             let answers = list_tcp(&diag, &info_request(libc::AF_INET as u8, &OPEN_STATES)).expect("listed");
             let is_client = |socket: TcpSocketInfo| (socket.local, socket.remote) == ends;

@@ -10,12 +10,13 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufReader, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use digest_io::IoWrapper;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Uid};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -322,16 +323,9 @@ fn owner_of(folder: &OwnedFd) -> io::Result<(u32, u32)> {
 }
 
 pub(super) fn checksum(content: impl Read) -> io::Result<String> {
-    let (mut content, mut sum) = (BufReader::with_capacity(64 << 10, content), Sha256::new());
-    loop {
-        let part = content.fill_buf()?;
-        if part.is_empty() {
-            return Ok(hex::encode(sum.finalize()));
-        }
-        sum.update(part);
-        let length = part.len();
-        content.consume(length);
-    }
+    let mut sum = IoWrapper(Sha256::new());
+    io::copy(&mut BufReader::with_capacity(64 << 10, content), &mut sum)?;
+    Ok(hex::encode(sum.0.finalize()))
 }
 
 fn explain(path: &str, error: &io::Error) -> io::Error {

@@ -4,12 +4,12 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::net::Ipv4Addr;
 use std::sync::{Once, OnceLock};
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_core::{Emitable, NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{LinkFlags, LinkMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::Socket;
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 use nix::sched::{CloneFlags, unshare};
 
 use crate::needs;
@@ -64,14 +64,13 @@ fn host_address() -> RouteNetlinkMessage {
 fn configure(change: RouteNetlinkMessage) {
     let mut request = NetlinkMessage::from(change);
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
-    request.finalize();
-    let mut bytes = vec![0; request.buffer_len()];
-    request.serialize(&mut bytes);
+    let mut bytes = Vec::new();
+    request.emit(&mut bytes).expect("the request can be encoded");
     let socket = Socket::new(NETLINK_ROUTE).expect("a netlink socket");
     socket.send(&bytes, 0).expect("the kernel takes the request");
     let (bytes, _) = socket.recv_from_full().expect("the kernel answers");
     let answer = NetlinkMessage::<RouteNetlinkMessage>::deserialize(&bytes).expect("a netlink message");
-    assert!(matches!(&answer.payload, NetlinkPayload::Error(ack) if ack.code.is_none()), "{request:?}: {answer:?}");
+    assert!(matches!(&answer.payload, NetlinkPayload::Error(ack) if ack.is_ack()), "{request:?}: {answer:?}");
 }
 
 /// Returns a number below [`NUMBERS`] that no other running test has, for what no namespace separates, such as ranges of user ids. Waits while all

@@ -9,10 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 
 use ipnet::Ipv4Net;
-use netlink_packet_core::{
-    DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
-};
-use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_core::DefaultNla;
 use netlink_packet_route::link::{InfoData, InfoVeth};
 use netlink_packet_route::tc::{TcAttribute, TcHandle, TcMessage, TcOption};
 use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
@@ -66,7 +63,7 @@ pub fn attach(cluster: &ClusterName, host: &Host) -> Result<(), Error> {
     within(&there, async |netlink| {
         up(&netlink, "lo").await?;
         let index = up(&netlink, ETH0).await?;
-        let address = netlink.address().add(index, IpAddr::V4(host.address), 24);
+        let address = netlink.address().add_ip(index, IpAddr::V4(host.address), 24);
         address.execute().await.map_err(refused("set the address of", ETH0))
     })
 }
@@ -83,7 +80,7 @@ pub fn set_link_rate(cluster: &ClusterName, host: &HostName, rate_bits: Option<u
 pub fn remove_uplink(cluster: &ClusterName) -> Result<bool, Error> {
     let name = cluster.uplink();
     within(&own_namespace()?, async |netlink| match index(&netlink, &name).await {
-        Ok(index) => match netlink.link().del(index).execute().await {
+        Ok(index) => match netlink.link().del_ifindex(index).execute().await {
             Err(error) if !is(&error, nix::libc::ENODEV) => Err(refused("remove", &name)(error)),
             _ => Ok(true),
         },
@@ -108,7 +105,7 @@ fn within<T: Send>(namespace: &File, work: impl AsyncFnOnce(Handle) -> Result<T,
 async fn create_veth(netlink: &Handle, near: &str, far: &str, there: &File) -> Result<(), Error> {
     let bridge = index(netlink, SWITCH).await?;
     let peer = LinkMessageBuilder::<LinkUnspec>::new().name(far.to_owned()).setns_by_fd(there.as_raw_fd()).build();
-    let pair = LinkMessageBuilder::<LinkVeth>::new(near, far).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
+    let pair = LinkMessageBuilder::<LinkVeth>::new(near, far).set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer)]));
     let pair = pair.controller(bridge).up().build();
     netlink.link().add(pair).execute().await.map_err(refused("create the link", far))
 }
@@ -118,11 +115,12 @@ async fn claim_subnet(netlink: &Handle, uplink: &str, requested: Option<Ipv4Net>
     let index = up(netlink, uplink).await?;
     let candidates: Vec<Ipv4Net> = requested.map_or_else(|| candidate_ranges().collect(), |range| vec![range]);
     for range in candidates {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(range.network(), range.prefix_len());
+        let route =
+            RouteMessageBuilder::<Ipv4Addr>::new_static().destination_prefix(range.network(), range.prefix_len());
         let route = route.output_interface(index).scope(netlink_packet_route::route::RouteScope::Link);
         match netlink.route().add(route.build()).execute().await {
             Ok(()) => {
-                let address = netlink.address().add(index, IpAddr::V4(address_in(range, OWN_OCTET)), 32);
+                let address = netlink.address().add_ip(index, IpAddr::V4(address_in(range, OWN_OCTET)), 32);
                 address.execute().await.map_err(refused("set the address of", uplink))?;
                 return Ok(range);
             }
@@ -135,13 +133,13 @@ async fn claim_subnet(netlink: &Handle, uplink: &str, requested: Option<Ipv4Net>
 
 async fn up(netlink: &Handle, link: &str) -> Result<u32, Error> {
     let index = index(netlink, link).await?;
-    let message = LinkMessageBuilder::<LinkUnspec>::new().index(index).up().build();
+    let message = LinkMessageBuilder::<LinkUnspec>::new().ifindex(index).up().build();
     netlink.link().set(message).execute().await.map_err(refused("activate", link))?;
     Ok(index)
 }
 
 async fn index(netlink: &Handle, link: &str) -> Result<u32, Error> {
-    let mut found = std::pin::pin!(netlink.link().get().match_name(link.to_owned()).execute());
+    let mut found = std::pin::pin!(netlink.link().dump().match_name(link.to_owned()).execute());
     match found.next().await {
         Some(Ok(message)) => Ok(message.header.index),
         Some(Err(source)) => Err(refused("find", link)(source)),
@@ -151,30 +149,17 @@ async fn index(netlink: &Handle, link: &str) -> Result<u32, Error> {
 
 /// Sets or removes a token bucket at the root of the link. rtnetlink has no builder for it.
 async fn set_token_bucket(netlink: &Handle, link: &str, rate_bits: Option<u64>) -> Result<(), Error> {
-    let index = index(netlink, link).await?.cast_signed();
+    let mut message = TcMessage::with_index(index(netlink, link).await?.cast_signed());
+    message.header.parent = TcHandle::ROOT;
     let Some(rate_bits) = rate_bits else {
-        let mut removal = netlink.qdisc().del(index);
-        removal.message_mut().header.parent = TcHandle::ROOT;
-        return match removal.execute().await {
+        return match netlink.qdisc().del(message).execute().await {
             // There was no limit.
             Err(error) if !is(&error, nix::libc::ENOENT) => Err(refused("remove the rate limit of", link)(error)),
             _ => Ok(()),
         };
     };
-    let mut message = TcMessage::with_index(index);
-    message.header.parent = TcHandle::ROOT;
     message.attributes = vec![TcAttribute::Kind("tbf".to_owned()), TcAttribute::Options(bucket(rate_bits))];
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewQueueDiscipline(message));
-    request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
-    let mut answers = netlink.clone().request(request).map_err(refused("limit the rate of", link))?;
-    while let Some(answer) = answers.next().await {
-        if let NetlinkPayload::Error(error) = answer.payload
-            && error.code.is_some()
-        {
-            return Err(refused("limit the rate of", link)(rtnetlink::Error::NetlinkError(error)));
-        }
-    }
-    Ok(())
+    netlink.qdisc().replace(message).execute().await.map_err(refused("limit the rate of", link))
 }
 
 /// Builds `struct tc_tbf_qopt` and TCA_TBF_BURST: bursts of 10 ms (at least ten packets) and a queue of 400 ms. The
@@ -201,19 +186,18 @@ fn refused(what: &'static str, link: &str) -> impl FnOnce(rtnetlink::Error) -> E
 }
 
 fn is(error: &rtnetlink::Error, errno: i32) -> bool {
-    matches!(error, rtnetlink::Error::NetlinkError(message) if message.raw_code() == -errno)
+    matches!(error, rtnetlink::Error::NetlinkError(message) if message.code == -errno)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use netlink_packet_core::Nla;
 
     #[test]
     fn a_bucket_is_as_the_kernel_reads_it() {
         let options = bucket(8_000_000);
-        let mut parameters = vec![0; options[0].value_len()];
-        options[0].emit_value(&mut parameters);
+        let TcOption::Other(parameters) = &options[0] else { panic!("{options:?}") };
+        let parameters = parameters.value();
         assert_eq!(parameters.len(), 36, "struct tc_tbf_qopt");
         assert_eq!(parameters[8..12], 1_000_000_u32.to_ne_bytes());
         assert_eq!(parameters[24..28], 415_140_u32.to_ne_bytes());

@@ -90,8 +90,9 @@ impl AppCall {
     ) -> Option<Self> {
         let address = u32::from(address).checked_sub(caller.address(0)?.into())?;
         let open = caller.connections.fetch_add(1, Ordering::Relaxed);
-        Some(Self { caller, address, port })
-            .filter(|_| open < MAX_CONNECTIONS && u64::from(open) * DESCRIPTORS_PER_CALL < descriptor_limit / 2)
+        // Dropping it lowers the count again, also after a refusal.
+        let call = Self { caller, address, port };
+        (open < MAX_CONNECTIONS && u64::from(open) * DESCRIPTORS_PER_CALL < descriptor_limit / 2).then_some(call)
     }
 }
 

@@ -113,6 +113,7 @@ pub(crate) async fn serve<C: TcpClient>(
     }
 }
 
+#[expect(clippy::result_large_err, reason = "the caller needs the permit back, and the future holds it anyway")]
 async fn forward<C: TcpClient>(
     worker: &Rc<IngressWorker>,
     client: &C,

@@ -53,11 +53,7 @@ impl LinkTls {
     pub(crate) fn new(identity: &LinkIdentity) -> Result<Self, LinkError> {
         let revoked = Arc::new(watch::channel(BTreeSet::new()).0);
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).map_err(LinkError::Pem)?;
-        let own = CertifiedKey::from_der(
-            certificates(&identity.certificate_pem)?,
-            key,
-            &rustls::crypto::ring::default_provider(),
-        );
+        let own = CertifiedKey::from_der(certificates(&identity.certificate_pem)?, key, &crate::crypto_provider());
         let own = Arc::new(OwnCertificate(RwLock::new(Arc::new(own.map_err(LinkError::Tls)?))));
         let (server, client) = tls_configs(identity, own.clone(), revoked.clone())?;
         Ok(Self { server, client, own, revoked })
@@ -132,7 +128,7 @@ fn tls_configs(
     for authority in certificates(&identity.authority_pem)? {
         roots.add(authority).map_err(LinkError::Tls)?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crate::crypto_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
     let verifier = verifier.build().map_err(LinkError::Authority)?;
     let verifier = Arc::new(NodeCertificateVerifier { verifier, revoked });

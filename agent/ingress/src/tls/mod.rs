@@ -32,7 +32,7 @@ pub(super) struct Tls {
 impl Tls {
     /// Begins without certificates.
     pub(super) fn new(shared_ports: Vec<u16>, all_shared_ports: Vec<u16>) -> Result<Self, TlsError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .map_err(TlsError::Setup)?
@@ -53,4 +53,10 @@ impl Tls {
             Arc::new(PortResolver { store: self.certificates.clone(), table: table.clone(), port, of_port });
         TlsAcceptor::from(Arc::new(server))
     }
+}
+
+/// Returns the cryptography for TLS.
+#[expect(deprecated, reason = "the provider with post-quantum key exchange, AWS-LC, is a large C library to build")]
+pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }

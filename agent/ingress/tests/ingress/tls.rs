@@ -66,7 +66,7 @@ fn reload(folder: &mut CertificateFolder, node: &TestNode) {
 fn client(trusted: &[CertificateDer<'static>], alpn: &[&str]) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     trusted.iter().for_each(|one| roots.add(one.clone()).expect("a root"));
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(bellows_ingress::crypto_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().expect("versions");
     let mut config = config.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
@@ -230,10 +230,10 @@ fn trust_all() -> ClientConfig {
             Ok(HandshakeSignatureValid::assertion())
         }
         fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
-            rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+            bellows_ingress::crypto_provider().signature_verification_algorithms.supported_schemes()
         }
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(bellows_ingress::crypto_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().expect("versions");
     let mut config =
         config.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth();

@@ -311,7 +311,7 @@ fn short_reason(event: &Event) -> String {
 
 /// Returns the counts before and after an event that scales an app.
 fn step(event: &Event) -> Option<(u32, u32)> {
-    let text = Some(reason(event)).filter(|_| event.kind == "scaled")?;
+    let text = (event.kind == "scaled").then(|| reason(event))?;
     let (before, after) = text.rsplit_once(" -> ").or_else(|| text.split_once(" scaled from")?.1.split_once(" to "))?;
     Some((before.rsplit(' ').next()?.parse().ok()?, after.split([',', ' ']).next()?.parse().ok()?))
 }

@@ -37,7 +37,7 @@ impl TestController {
     pub fn http_request(&self, token: &str, line: &str) -> reqwest::RequestBuilder {
         let (method, path) = line.split_once(' ').expect("a method and a path");
         // It fails if another test has been first.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(bellows_client::crypto_provider().install_default());
         let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().expect("a client");
         let request = client.request(
             method.parse().expect("a method"),

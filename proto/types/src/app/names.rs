@@ -76,7 +76,7 @@ pub fn shortened(name: String) -> String {
     if name.len() <= MAX_NAME_BYTES {
         return name;
     }
-    let hash = format!("{:x}", Sha256::digest(&name));
+    let hash = hex::encode(Sha256::digest(&name));
     name.chars().take(MAX_NAME_BYTES - DIGITS).chain(hash.chars().take(DIGITS)).collect()
 }
 

@@ -23,7 +23,7 @@ fn mutate(mut bytes: Vec<u8>, mutations: &[(Index, u8)]) -> Vec<u8> {
 
 /// Without correct checksums, the first check would reject every mutation.
 fn with_checksums(mut archive: Vec<u8>) -> Vec<u8> {
-    for header in archive.chunks_exact_mut(BLOCK).filter(|block| block[257..].starts_with(b"ustar")) {
+    for header in archive.as_chunks_mut::<BLOCK>().0.iter_mut().filter(|block| block[257..].starts_with(b"ustar")) {
         header[148..156].fill(b' ');
         let sum: u32 = header.iter().copied().map(u32::from).sum();
         header[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());

@@ -19,7 +19,9 @@ fn authority(name: &str) -> CertificateParams {
 async fn connect(presented: &Certificate, key: &KeyPair, trusted: &Certificate) -> Result<(), RegistryError> {
     let key = rustls::crypto::ring::sign::any_supported_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into()));
     let identity = SingleCertAndKey::from(CertifiedKey::new(vec![presented.der().clone()], key.expect("a key")));
-    let config = rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(Arc::new(identity));
+    let config = rustls::ServerConfig::builder_with_provider(bellows_client::crypto_provider().into());
+    let config = config.with_safe_default_protocol_versions().expect("TLS 1.2 and 1.3");
+    let config = config.with_no_client_auth().with_cert_resolver(Arc::new(identity));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let host = listener.local_addr().expect("bound").to_string();
     tokio::spawn(async move {

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use libc::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -20,10 +20,10 @@ impl std::fmt::Debug for RuleChanges {
 impl RuleChanges {
     pub fn subscribe() -> io::Result<Self> {
         const NFNLGRP_NFTABLES: u32 = 7;
-        let mut socket = Socket::new(NETLINK_NETFILTER)?;
+        let socket = Socket::new(NETLINK_NETFILTER)?;
         socket.bind(&SocketAddr::new(0, 0))?;
         socket.add_membership(NFNLGRP_NFTABLES)?;
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
         Ok(Self(socket))
     }
 

@@ -297,7 +297,7 @@ fn await_close(fifo: &OwnedFd) -> Result<(), OciError> {
 fn outcome(files: &StateFiles, record: &StateRecord, spec: &Spec) -> Result<Option<OciError>, OciError> {
     let path = files.outcome();
     let report = fs::read(&path).map_err(OciError::file("read", &path))?;
-    let mut numbers = report.chunks_exact(4).map(|four| i32::from_ne_bytes([four[0], four[1], four[2], four[3]]));
+    let mut numbers = report.as_chunks().0.iter().copied().map(i32::from_ne_bytes);
     let (Some(number), Some(errno), Some(status)) = (numbers.next(), numbers.next(), numbers.next()) else {
         return Ok(None);
     };

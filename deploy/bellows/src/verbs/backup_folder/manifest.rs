@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bellows_types::app::bounds::is_name;
+use digest_io::IoWrapper;
 use jiff::civil::DateTime;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -90,11 +91,11 @@ impl StoredBackup {
     /// Reads the whole file of a volume, and compares its checksum.
     pub(super) fn check(&self, key: &str, saved: &SavedVolume) -> Result<(), Failure> {
         let path = volume_file(&self.path, key);
-        let mut digest = Sha256::new();
+        let mut digest = IoWrapper(Sha256::new());
         File::open(&path)
             .and_then(|mut file| io::copy(&mut file, &mut digest))
             .map_err(|error| damaged(&path, &error))?;
-        if hex::encode(digest.finalize()) == saved.sha256 {
+        if hex::encode(digest.0.finalize()) == saved.sha256 {
             Ok(())
         } else {
             Err(damaged(&path, &"its checksum is wrong"))
