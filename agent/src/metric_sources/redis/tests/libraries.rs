@@ -32,7 +32,8 @@ impl Drop for RunningScript {
 /// Runs a script that prints a number of jobs after each step, and then waits for a line. All `queues` must reach that number.
 async fn check(server: &TestServer, [program, script]: [&str; 2], prefix: &str, queues: &[RedisQueue], steps: usize) {
     let executable = std::env::current_exe().expect("the test has a path");
-    let installed = executable.ancestors().nth(3).expect("it is in the build folder").join("queue-libraries");
+    let installed = executable.ancestors().map(|folder| folder.join("queue-libraries")).find(|path| path.is_dir());
+    let installed = installed.expect("`deploy/test` has installed the libraries into the build folder");
     let log = NamedTempFile::new().expect("a temporary file");
     let mut process = Command::new(program)
         .arg(script)
