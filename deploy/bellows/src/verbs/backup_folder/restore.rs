@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use bellows_proto::operator::{Volume, VolumeTarget};
+use bellows_proto::operator::node::Liveness;
+use bellows_proto::operator::{ListNodesRequest, Volume, VolumeTarget};
 use bellows_types::Timestamp;
 use bellows_types::reason::count;
 use serde_json::json;
@@ -72,7 +73,9 @@ pub(in crate::verbs) async fn restore_volumes(
     let (stranded, others): (Vec<_>, Vec<_>) = volumes.iter().partition(|volume| volume.stranded);
 
     // One volume that fails must not keep the others from coming back.
-    let unreachable = others.into_iter().filter(|volume| volume.used_bytes.is_none());
+    let nodes = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?.nodes;
+    let is_up = |name: &str| nodes.iter().any(|node| node.name == name && node.liveness() == Liveness::Up);
+    let unreachable = others.into_iter().filter(|volume| volume.used_bytes.is_none() && !is_up(&volume.node));
     let mut problems: Vec<String> = unreachable.map(describe_unreachable).collect();
     let mut restored = Vec::new();
     for volume in stranded {
