@@ -130,7 +130,7 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         Request::Promote { tenant, name, is_full } => rollouts::promote(ctx, model.find_app(&tenant, &name)?, is_full)?,
         Request::RestartReplica { id } => restart_replica(view, id)?,
         Request::Scale { tenant, name, replicas, expected } => {
-            Change::ScaleApp { tenant, name, replicas, expected }.into()
+            replica_counts::scale(model.find_app(&tenant, &name)?, replicas, expected)?.into()
         }
         Request::OverrideScale(request) => Change::OverrideScale(request).into(),
         Request::SetStopped { tenant, name, is_stopped } => runs::set_stopped(ctx, &tenant, &name, is_stopped)?,

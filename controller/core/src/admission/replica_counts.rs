@@ -1,12 +1,12 @@
 //! Settles the number of replicas of an applied app, and refuses one that its placement rules cannot meet.
 
-use bellows_types::AppSpec;
 use bellows_types::app::Scale;
+use bellows_types::{AppSpec, Generation};
 
 use crate::context::ClusterView;
 use crate::model::App;
 use crate::model::apply::check_replicas;
-use crate::model::command::Refusal;
+use crate::model::command::{Change, Refusal};
 
 /// Gives a file without `replicas` or a policy the number that `bellows scale` has set, if that command would allow it.
 pub(super) fn keep_scaled(view: &ClusterView<'_>, spec: &mut AppSpec) -> Result<(), Refusal> {
@@ -21,6 +21,15 @@ pub(super) fn keep_scaled(view: &ClusterView<'_>, spec: &mut AppSpec) -> Result<
     })?;
     spec.scale = Scale::Fixed { replicas };
     Ok(())
+}
+
+/// Refuses a number for `bellows scale` that `apply` would refuse, unless the stored app breaks that rule already.
+pub(super) fn scale(app: &App, replicas: u32, expected: Option<Generation>) -> Result<Change, Refusal> {
+    let spec = &*app.current.spec;
+    if check_replicas(spec, replicas).is_ok() && check_shared_volume(spec).is_ok() {
+        check_shared_volume(&AppSpec { scale: Scale::Fixed { replicas }, ..spec.clone() })?;
+    }
+    Ok(Change::ScaleApp { tenant: spec.tenant.clone(), name: spec.name.clone(), replicas, expected })
 }
 
 /// Refuses rules that need a second node for an app whose shared volume keeps all replicas on one.

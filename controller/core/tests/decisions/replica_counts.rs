@@ -85,6 +85,7 @@ fn a_shared_volume_excludes_rules_that_need_a_second_node() {
     let policy = Scale::Auto(elastic(1, 3, Millis(60_000), vec![ScalingPolicy::Concurrency { target: 1 }]));
     let possible = AppSpec { spread: spread("node", 2, WhenFull::Refuse), max_per_node: Some(2), ..two.clone() };
     apply_with_new_volume(cluster, possible);
+    assert!(refusal(cluster, scale("db", 3)).starts_with("spec.spread"));
 
     for (field, spec) in [
         ("spec.spread", AppSpec { spread: spread("node", 1, WhenFull::Refuse), ..two.clone() }),
