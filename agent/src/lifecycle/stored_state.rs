@@ -108,7 +108,7 @@ impl StoredState {
             let Some(spec) = live.get(replica).and_then(|digest| self.specs.find(digest)) else { continue };
             if spec.like_docker.is_some()
                 && self.logged.iter().any(|one| one.attempt.0 == *replica)
-                && let Err(error) = self.volumes.claim_layer(*replica, *app, spec)
+                && let Err(error) = self.volumes.adopt_layer(*replica, *app, spec)
             {
                 tracing::error!(%replica, error = bellows_types::error_chain(&error), "cannot keep the files of a replica");
             }

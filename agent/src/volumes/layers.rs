@@ -9,7 +9,7 @@ use std::{fs, io};
 
 use bellows_agent_core::{AppId, Bytes, ReplicaId, SpecDigest};
 use bellows_proto::types::AppSpec;
-use bellows_runtime::volume::{self, UnmountedVolume};
+use bellows_runtime::volume::{self, OpenVolume, UnmountedVolume};
 use bellows_types::volume::{HeldLayer, StoredLayer};
 use tempfile::NamedTempFile;
 
@@ -28,6 +28,8 @@ pub(crate) struct ClaimedLayer {
     pub(crate) image: String,
     /// The replica that had it before, whose mounts may still exist.
     pub(crate) predecessor: Option<ReplicaId>,
+    /// An earlier release has started the replica's container without it.
+    pub(super) is_unused: bool,
 }
 
 impl VolumeStore {
@@ -49,8 +51,10 @@ impl VolumeStore {
             fs::rename(&old, &file).map_err(failed_to("rename", &old))?;
         }
         let predecessor = taken.map(|old| old.last);
-        let claimed = ClaimedLayer { app, file, image: own_manifest(spec).to_owned(), predecessor };
-        state.layer_users.insert(replica, claimed.clone());
+        let claimed = ClaimedLayer { app, file, image: own_manifest(spec).to_owned(), predecessor, is_unused: false };
+        if state.layer_users.insert(replica, claimed.clone()).is_some_and(|earlier| earlier.is_unused) {
+            self.publish(&mut state);
+        }
         drop(state);
 
         if found.is_none() {
@@ -62,6 +66,16 @@ impl VolumeStore {
             self.publish(&mut self.state());
         }
         Ok(Some(claimed))
+    }
+
+    /// As [`Self::claim_layer`], for a replica that an earlier agent has launched.
+    pub(crate) fn adopt_layer(&self, replica: ReplicaId, app: AppId, spec: &AppSpec) -> Result<(), VolumeError> {
+        let Some(ClaimedLayer { file, .. }) = self.claim_layer(replica, app, spec)? else { return Ok(()) };
+        let is_unused = OpenVolume::if_mounted(&file).map_err(failed_to("open", &file))?.is_none();
+        let mut state = self.state();
+        state.layer_users.entry(replica).and_modify(|layer| layer.is_unused = is_unused);
+        self.publish(&mut state);
+        Ok(())
     }
 
     pub(crate) fn layer_of_replica(&self, replica: ReplicaId) -> Option<ClaimedLayer> {

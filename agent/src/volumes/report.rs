@@ -96,6 +96,7 @@ impl VolumeStore {
             // An empty list would tell the leader that the data is gone.
             files: self.report.borrow().files.clone(),
             layers: self.report.borrow().layers.clone(),
+            unstored: self.report.borrow().unstored.clone(),
             room: Bytes(0),
             problem: Some(error_chain(&error)),
         });
@@ -116,6 +117,7 @@ impl VolumeStore {
         Ok(VolumeReport {
             files,
             layers: self.stored_layers()?,
+            unstored: state.layer_users.iter().filter(|(_, layer)| layer.is_unused).map(|(id, _)| *id).collect(),
             room: self.room()?,
             problem: volume::missing_requirement(),
         })
@@ -163,6 +165,7 @@ fn damage(health: &VolumeHealth) -> Option<String> {
 fn differs_noticeably(old: &VolumeReport, new: &VolumeReport) -> bool {
     old.problem != new.problem
         || old.layers != new.layers
+        || old.unstored != new.unstored
         || old.room.0.abs_diff(new.room.0) > NOTICEABLE_ROOM.max(new.room.0 / NOTICEABLE_PARTS)
         || (old.room.0 == 0) != (new.room.0 == 0)
         || old.files.len() != new.files.len()

@@ -9,7 +9,7 @@ use bellows_types::{AppId, AppSpec, NodeId, RevisionNumber, Timestamp, VolumeGen
 use crate::context::ClusterView;
 use crate::model::command::{Refusal, UnknownNode};
 use crate::model::volumes::VolumeFile;
-use crate::placement::layers::{first_file, layer_of, services_with_files};
+use crate::placement::layers::{first_file, layer_of, services_to_move, services_with_files};
 use crate::state::replica::{OwnershipStatus, Replica};
 
 /// Programs see these names in snake case, so they must not change.
@@ -115,6 +115,11 @@ impl<'a> ClusterView<'a> {
     pub fn services_stranded_with(&self, node: NodeId) -> Vec<String> {
         let specs = services_with_files(self, node).map(|app| &app.current.spec);
         specs.map(|spec| format!("{}/{}", spec.tenant, spec.name)).collect()
+    }
+
+    /// Returns how many services have yet to get their files off a node.
+    pub fn layers_leaving(&self, node: NodeId) -> u32 {
+        services_to_move(self, node).iter().map(|_| 1).sum()
     }
 
     /// Lists a file that a stand-in or a further replica has written, and that the service does not return to.

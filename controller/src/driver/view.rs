@@ -191,7 +191,7 @@ fn node_to_wire(view: View<'_>, row: NodeRow) -> wire::Node {
         name: row.name,
         liveness: liveness.into(),
         replicas_with_volumes: if row.state == "draining" { view.replicas_with_volumes(row.id) } else { 0 },
-        moving_services: view.cluster().map_or(0, |cluster| cluster.state.volumes.layers_leaving(row.id)),
+        moving_services: view.cluster().map_or(0, |cluster| cluster.layers_leaving(row.id)),
         state: row.state,
         link_address: row.link_address,
         needs_upgrade: row.is_outdated,

@@ -82,6 +82,9 @@ pub struct VolumeReport {
     pub problem: Option<String>,
     #[serde(default)]
     pub layers: Vec<HeldLayer>,
+    /// Replicas that an earlier release has started. Their stored layers get their files when they stop.
+    #[serde(default)]
+    pub unstored: Vec<ReplicaId>,
 }
 
 /// The writable layers that a node keeps for one template of a service that follows Docker.
@@ -290,6 +293,7 @@ mod wire {
                 room_bytes: report.room.0,
                 problem: report.problem.clone().unwrap_or_default(),
                 layers: report.layers.iter().copied().map(Into::into).collect(),
+                unstored: report.unstored.iter().copied().map(Into::into).collect(),
             }
         }
     }
@@ -300,7 +304,8 @@ mod wire {
         fn try_from(report: proto::NodeVolumes) -> Result<Self, InvalidField> {
             let files = convert_all("files", report.files)?;
             let layers = convert_all("layers", report.layers)?;
-            Ok(Self { files, room: Bytes(report.room_bytes), problem: problem(report.problem), layers })
+            let unstored = convert_all("unstored", report.unstored)?;
+            Ok(Self { files, room: Bytes(report.room_bytes), problem: problem(report.problem), layers, unstored })
         }
     }
 

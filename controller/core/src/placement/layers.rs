@@ -4,6 +4,7 @@
 //! replica with an empty file stands in.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::volume::{HeldLayer, StoredLayer};
@@ -83,6 +84,22 @@ pub fn services_with_files<'a>(view: &ClusterView<'a>, node: NodeId) -> impl Ite
         let first = |is_here| first_file(view, layer, |at| (at == node) == is_here).map(|(file, _)| file.precedence());
         view.wanted(app.id) <= 1 && first(true) > first(false)
     })
+}
+
+/// Returns the services whose files have yet to leave a node that they cannot use, once their replicas have left it.
+///
+/// This follows from the nodes' reports, because a new leader knows no moves, and a move that has failed ends for a while.
+pub fn services_to_move(view: &ClusterView<'_>, node: NodeId) -> BTreeSet<AppId> {
+    let has_to_leave = |app: &&App| {
+        let spec = &app.serving().spec;
+        !is_usable(view, node, spec)
+            && view.replicas_of(app.id).all(|(_, replica)| replica.node != node)
+            && view.model.nodes.keys().any(|other| is_usable(view, *other, spec))
+    };
+    let under_way = view.state.volumes.layer_moves.iter().filter(|(_, one)| one.from == node).map(|(app, _)| *app);
+    let is_drained = view.state.draining.contains(&node) && !view.is_gone(node);
+    let with_files = is_drained.then(|| services_with_files(view, node)).into_iter().flatten();
+    with_files.filter(has_to_leave).map(|app| app.id).chain(under_way).collect()
 }
 
 /// An agent that restarts is back in a moment.

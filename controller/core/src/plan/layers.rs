@@ -50,11 +50,12 @@ pub fn sweep(ctx: &mut LeaderContext<'_>) {
         }
         if is_unneeded(&view, layer, node) {
             ctx.start_task(Task::DeleteLayer { node, layer });
-        } else if view.state.draining.contains(&node) {
+            continue;
+        }
+        with_unused_files.insert(layer.layer.app);
+        if view.state.draining.contains(&node) {
             // See `start::move_stopped_files`.
             ctx.state.to_plan.insert(layer.layer.app);
-        } else {
-            with_unused_files.insert(layer.layer.app);
         }
     }
     with_unused_files.into_iter().for_each(|app| return_to_files(ctx, app));
@@ -77,13 +78,17 @@ fn is_unneeded(view: &ClusterView<'_>, file: HeldLayer, node: NodeId) -> bool {
     view.model.incarnation <= 1 || app.history().iter().any(|kept| has_it(&kept.spec))
 }
 
-/// Replaces the only replica of a service if it has stood in with other files, and the service's own are back.
+/// Replaces the only replica of a service if it has stood in with other files, and the service's own are back. If it
+/// cannot run on their node, they move.
 fn return_to_files(ctx: &mut LeaderContext<'_>, app: AppId) {
     let view = ctx.view();
     let Some(declared) = view.model.apps.get(&app).filter(|_| view.wanted(app) == 1) else { return };
     let spec = &declared.serving().spec;
     let own = layer_of(&view, app, spec).and_then(|layer| first_file(&view, layer, |node| !view.is_gone(node)));
-    let Some((own, home)) = own.filter(|(_, home)| is_usable(&view, *home, spec)) else { return };
+    let Some((own, home)) = own else { return };
+    if !view.model.nodes.keys().any(|node| is_usable(&view, *node, spec)) {
+        return;
+    }
     let Some(session) = view.state.node(home).and_then(|status| status.live_session()) else { return };
     let attempt = Some((own, session.id));
     let [replica] = users_of_layer(&view, app, spec).collect::<Vec<_>>()[..] else { return };
@@ -92,7 +97,7 @@ fn return_to_files(ctx: &mut LeaderContext<'_>, app: AppId) {
     let is_new = view.state.apps.get(&app).is_some_and(|status| status.returned_to != attempt);
     if is_new && replica.stays() && used.is_some_and(|(file, _)| !file.is_same_file(&own)) {
         let text = format!(
-            "the service returns to its files on {}, and `bellows orphan ls` keeps those of this replica",
+            "the service returns to its files from {}, and `bellows orphan ls` keeps those of this replica",
             view.node_name(home)
         );
         replacements::replace_one(ctx, replica.id, Reason::new("files_back", text));

@@ -5,6 +5,7 @@ use crate::effect::EventKind;
 use crate::ids::{AppId, NodeId};
 use crate::input::Lifecycle;
 use crate::model::command::NodeState;
+use crate::placement::layers::services_to_move;
 use crate::state::node::NodeStatus;
 use crate::state::replica::{OwnershipStatus, Replica};
 use crate::state::rollout::RolloutProgress;
@@ -139,7 +140,7 @@ pub fn drain_progress(view: &ClusterView<'_>, node: NodeId, status: &NodeStatus)
     let staying = replicas().filter(stays).count();
     let waiting = replicas().count().saturating_sub(orphans + stopping + staying);
     let rest = match (replicas().count(), deadline > view.now) {
-        (all, _) if all == staying && view.state.volumes.layers_leaving(node) > 0 => {
+        (all, _) if all == staying && !services_to_move(view, node).is_empty() => {
             return Some("draining: the files of services are being copied to other nodes".to_owned());
         }
         (0, _) => return Some("drained: no replicas are left".to_owned()),

@@ -7,6 +7,7 @@ use bellows_types::{AppId, Millis, NodeId, Timestamp};
 use super::retire::{drain_deadline, is_retirable, retire};
 use super::workers::stop_grace;
 use crate::context::{ClusterView, LeaderContext};
+use crate::placement::layers::services_to_move;
 use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaRole, RetirementCause};
 
 /// Returns when the drain of its node stops a replica, even if it is busy or has no replacement.
@@ -38,18 +39,25 @@ pub fn replicas_to_replace(view: &ClusterView<'_>, app: AppId) -> u32 {
     view.replicas_of(app).map(|(_, replica)| u32::from(waits(replica))).sum()
 }
 
-/// Stops a replica whose files a volume has yet to get, because the shutdown would delete them.
+/// Stops a replica whose files a volume or its stored layer has yet to get, because the shutdown would delete them.
 pub fn save_files(ctx: &mut LeaderContext<'_>, app: AppId) {
     let view = ctx.view();
     if view.state.draining.is_empty() {
         return;
     }
-    let loses_files = |one: &Replica| view.shutdown_of(one.node).is_some() && view.has_files_to_save(app, one.node);
+    let loses_files = |one: &Replica| {
+        view.shutdown_of(one.node).is_some() && (view.has_files_to_save(app, one.node) || is_unstored(&view, one))
+    };
     let unsaved = view.replicas_of(app).filter(|(_, one)| is_retirable(one) && loses_files(one));
     for slot in unsaved.map(|(slot, _)| slot).collect::<Vec<_>>() {
-        let reason = Reason::new("drain_deadline", "its server shuts down, and its volume has yet to get its files");
+        let reason = Reason::new("drain_deadline", "its server shuts down, and only a stop saves its files");
         retire(ctx, slot, RetirementCause::Drained, reason, Some(ctx.now));
     }
+}
+
+fn is_unstored(view: &ClusterView<'_>, replica: &Replica) -> bool {
+    replica.ownership != OwnershipStatus::Orphan
+        && view.state.volumes.disk(replica.node).is_some_and(|disk| disk.unstored.contains(&replica.id))
 }
 
 /// Returns `None` unless the node's server shuts down.
@@ -61,11 +69,18 @@ pub fn progress(view: &ClusterView<'_>, node: NodeId) -> Option<ShutdownProgress
     };
     let unsaved =
         view.model.volumes.iter().filter(|(key, volume)| volume.node == node && view.files_for(key).is_some());
-    let copies = unsaved.map(|_| 1).sum::<u32>() + view.state.volumes.layers_leaving(node);
-    let mut progress = ShutdownProgress { replicas: copies, ..ShutdownProgress::default() };
-    for replica in view.replicas_of_node(node).filter(|replica| !stays(replica)) {
+    let mut progress = ShutdownProgress { replicas: unsaved.map(|_| 1).sum(), ..ShutdownProgress::default() };
+    for app in services_to_move(view, node) {
         progress.replicas += 1;
-        progress.without_capacity += u32::from(lacks_capacity(view, replica));
+        progress.without_capacity += u32::from(!view.state.volumes.layer_moves.contains_key(&app));
+    }
+    for replica in view.replicas_of_node(node) {
+        if is_unstored(view, replica) {
+            progress.replicas += 1;
+        } else if !stays(replica) {
+            progress.replicas += 1;
+            progress.without_capacity += u32::from(lacks_capacity(view, replica));
+        }
     }
     Some(progress)
 }

@@ -138,11 +138,6 @@ impl VolumeStatus {
         self.disk(node).into_iter().flat_map(|disk| &disk.layers).map(|file| file.layer.app).collect()
     }
 
-    /// Returns how many services have yet to get their files off a node.
-    pub fn layers_leaving(&self, node: NodeId) -> u32 {
-        self.layer_moves.values().map(|one| u32::from(one.from == node)).sum()
-    }
-
     /// Replaces or drops a node's report. Returns the keys whose files have changed in more than their usage.
     pub fn set_report(&mut self, node: NodeId, report: Option<VolumeReport>) -> BTreeSet<String> {
         let VolumeReport { files: before, layers, .. } = self.disks.remove(&node).unwrap_or_default();

@@ -8,6 +8,7 @@ use bellows_core::task::{Task, TaskResult};
 use bellows_types::app::docker::BASE_IMAGE_LABEL;
 use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::feature_level::LATEST;
+use bellows_types::report::ShutdownProgress;
 use bellows_types::volume::{HeldLayer, StoredLayer};
 use bellows_types::{AppSpec, Millis, NodeId};
 
@@ -107,6 +108,10 @@ fn set_stopped(is_stopped: bool) -> Request {
     Request::SetStopped { tenant: "default".to_owned(), name: "blog".to_owned(), is_stopped }
 }
 
+fn leaving(cluster: &TestCluster, node: NodeId) -> u32 {
+    cluster.core.view().cluster().expect("it leads").layers_leaving(node)
+}
+
 fn is_deleted(cluster: &TestCluster) -> bool {
     cluster.tasks.values().any(|task| matches!(task, Task::DeleteLayer { .. }))
 }
@@ -180,10 +185,68 @@ fn a_drain_stops_the_service_when_its_next_node_has_the_image_and_starts_it_when
     cluster.tasks.clear();
     cluster.elect_leader();
     cluster.run(A_WHILE);
-    let leaving = |cluster: &TestCluster| cluster.core.state().expect("it leads").volumes.layers_leaving(home);
-    assert_eq!(leaving(&cluster), 1);
+    assert_eq!(leaving(&cluster, home), 1);
     end_copy(&mut cluster, TaskResult::Done);
-    assert_eq!((nodes(&cluster), is_deleted(&cluster), leaving(&cluster)), (vec![node], true, 0));
+    assert_eq!((nodes(&cluster), is_deleted(&cluster), leaving(&cluster, home)), (vec![node], true, 0));
+}
+
+#[test]
+fn a_drain_is_not_complete_while_a_new_leader_has_yet_to_hear_of_the_next_node() {
+    let (mut cluster, home) = cluster();
+    drain(&mut cluster, home);
+    cluster.tasks.clear();
+    cluster.agents.iter_mut().for_each(|(node, agent)| agent.silent = *node != home);
+    cluster.elect_leader();
+    cluster.run(Millis(1_000));
+    assert_eq!((cluster.tasks.len(), leaving(&cluster, home)), (0, 1));
+}
+
+#[test]
+fn a_shutdown_stops_a_replica_that_runs_without_its_layer_and_waits_for_that() {
+    let (mut cluster, home) = cluster();
+    let other = *cluster.agents.keys().find(|node| **node != home).expect("two have joined");
+    set_state(&mut cluster, other, NodeState::Cordoned);
+    let replicas = cluster.running(cluster.app("blog"));
+    let agent = cluster.agents.get_mut(&home).expect("it joined");
+    (agent.facts.volumes.unstored, agent.stop_takes) = (replicas, A_WHILE);
+    let layer = agent.facts.volumes.layers[0];
+    report(&mut cluster, home, layer);
+    cluster.agents.get_mut(&home).expect("it joined").shuts_down_at = Some(cluster.now + Millis(120_000));
+    let progress = |cluster: &TestCluster| cluster.notices[&home].last().and_then(|notice| notice.shutdown);
+    cluster.run(Millis(5_000));
+    assert_eq!(progress(&cluster), Some(ShutdownProgress { replicas: 1, without_capacity: 0 }));
+    cluster.run(A_WHILE);
+    assert_eq!((nodes(&cluster), progress(&cluster)), (vec![], Some(ShutdownProgress::default())));
+}
+
+#[test]
+fn a_drain_does_not_wait_for_files_that_no_node_can_take() {
+    let (mut cluster, home) = cluster();
+    deploy(&mut cluster, set_stopped(true));
+    let other = *cluster.agents.keys().find(|node| **node != home).expect("two have joined");
+    set_state(&mut cluster, other, NodeState::Cordoned);
+    drain(&mut cluster, home);
+    assert_eq!(leaving(&cluster, home), 0);
+}
+
+#[test]
+fn the_own_files_come_to_a_stand_in_if_the_service_cannot_return_to_their_node() {
+    let (mut cluster, home) = cluster();
+    cluster.agents.get_mut(&home).expect("it joined").silent = true;
+    cluster.run(A_WHILE);
+    let (&other, agent) = cluster.agents.iter().find(|(node, _)| **node != home).expect("two have joined");
+    let stand_in = *agent.replicas.keys().next().expect("it was replaced");
+    let layer = cluster.agents[&home].facts.volumes.layers[0].layer;
+    report(&mut cluster, other, HeldLayer::new(layer, stand_in));
+    drain(&mut cluster, home);
+
+    let now = cluster.core.now();
+    cluster.agents.get_mut(&home).expect("it joined").reboot(now);
+    cluster.wake(home);
+    cluster.run(A_WHILE);
+    assert_eq!(leaving(&cluster, home), 1);
+    assert_eq!(end_copy(&mut cluster, TaskResult::Done), other);
+    assert_eq!((nodes(&cluster), leaving(&cluster, home), orphans(&cluster).len()), (vec![other], 0, 1));
 }
 
 #[test]

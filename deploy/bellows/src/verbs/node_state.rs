@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use bellows_proto::operator::node::Liveness;
 use bellows_proto::operator::set_node_state_request::State;
 use bellows_proto::operator::{
     ListAppsRequest, ListNodesRequest, ListReplicasRequest, NodeChanged, SetNodeStateRequest,
@@ -150,6 +151,8 @@ async fn until_empty(connection: &mut Connection, name: &str, globals: &Globals)
         let response = connection.call(async |client| client.list_nodes(ListNodesRequest {}).await).await?;
         match response.nodes.iter().find(|node| node.name == name) {
             None => return Err(Failure::not_found(format!("node \"{name}\" was removed while it was draining"))),
+            // A new leader does not know yet what the node has.
+            Some(node) if node.liveness() == Liveness::Unknown => {}
             Some(node) if node.replicas == node.replicas_with_volumes && node.moving_services == 0 => {
                 return Ok(node.replicas);
             }

@@ -98,7 +98,10 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
     until_prints(&cli, "shop-web", "cat /conf", "two");
     is_kept();
 
-    // The process and its agent are down at the same time.
+    // The process and its agent are down at the same time. No stand-in may start if the other agent is back first.
+    let home = field(&cli.replicas("shop-web")[0], "node");
+    let other = &cli.rows(&["nodes"]).iter().map(|row| field(row, "node")).find(|node| *node != home).expect("two run");
+    cli.json(&["cordon", other]);
     let programs = cluster.replica_processes().programs;
     cluster.agents.iter_mut().for_each(ClusterProcess::kill);
     programs.iter().for_each(|program| kill_process(program.process));
@@ -123,6 +126,7 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
         });
     };
     until_layers(1);
+    cli.json(&["uncordon", other]);
 
     // The files follow the service to the other node, and back.
     for _ in 0..2 {

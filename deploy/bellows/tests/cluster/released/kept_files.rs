@@ -2,10 +2,13 @@
 
 use std::path::Path;
 
+use bellows_types::feature_level::LATEST;
+
 use super::{Release, utf8, words};
 use crate::eventually;
-use crate::support::cli::BELLOWS;
+use crate::support::cli::{BELLOWS, field};
 use crate::support::cluster_processes::ClusterProcesses;
+use crate::support::replica_processes::kill_process;
 use crate::support::{images, machine};
 use crate::together::{set_secret, shell, until_prints};
 
@@ -57,6 +60,44 @@ fn the_upgrade_restarts_nothing_and_the_next_stop_loses_nothing() {
 
     for name in ["wiki", "web", "shop-blog"] {
         cli.json(&["rm", name, "--wait"]);
+    }
+    cluster.end();
+}
+
+#[test(alone)]
+fn the_first_reboot_after_the_upgrade_loses_nothing() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let released = Release::PREVIOUS.executable(folder.path());
+    machine(&["busybox", "mkfs.ext4", "umoci"]);
+    let mut cluster = ClusterProcesses::start_with(&released, 1);
+    let old = cluster.cli.clone();
+    old.json(&["image", "load", utf8(&images::busybox(folder.path())), "--name", "busybox"]);
+    let service = "image: busybox, init: true, command: sleep 999";
+    let services = format!("blog: {{{service}}}, db: {{{service}, volumes: ['data:/data']}}");
+    let volumes = "data: {x-bellows: {size: 16Mi}}";
+    old.apply(&format!("{{name: shop, services: {{{services}}}, volumes: {{{volumes}}}}}"), &["--wait"]);
+    let apps = ["shop-blog", "shop-db"];
+    apps.iter().for_each(|app| assert_eq!(shell(&old, app, "echo -n mine >/own"), ""));
+
+    let today = Path::new(BELLOWS);
+    cluster.all().for_each(|process| process.replace(today));
+    let cli = old.using(today);
+    cluster.cli = cli.clone();
+    eventually(|| {
+        let members = cli.json(&words("member ls")).to_string();
+        members.contains(&format!("\"feature_level\":{LATEST}")).then_some(()).ok_or(members)
+    });
+
+    let state = field(&cluster.agents[0].ready, "state");
+    cli.json(&["shutdown-notice", "--state", &state, "--in", "1m"]);
+    let programs = cluster.replica_processes().programs;
+    cluster.agents[0].kill();
+    programs.iter().for_each(|program| kill_process(program.process));
+    cluster.agents[0].start_again();
+    cli.json(&["shutdown-notice", "--state", &state, "--cancel"]);
+    for app in apps {
+        until_prints(&cli, app, "cat /own", "mine");
+        cli.json(&["rm", app, "--wait"]);
     }
     cluster.end();
 }
