@@ -114,8 +114,12 @@ impl<'a> ClusterView<'a> {
     /// Returns whether a replica may still write the files that a volume is to get.
     pub fn may_write_files_of(&self, key: &str, record: &VolumeRecord) -> bool {
         self.files_for(key).is_some_and(|StoppedFolder { app, .. }| {
-            self.replicas_of(app).any(|(_, replica)| replica.node == record.node)
-                || self.state.apps.get(&app).is_some_and(|status| !status.allowances.is_empty())
+            // A revision that has given the volume up has other files.
+            let current = self.model.apps.get(&app).map(|app| &app.current);
+            let without = current.filter(|current| !mounts_volume(&current.spec, key)).map(|current| current.number);
+            let has_allowances = || self.state.apps.get(&app).is_some_and(|status| !status.allowances.is_empty());
+            self.replicas_of(app).any(|(_, replica)| replica.node == record.node && Some(replica.revision) != without)
+                || (without.is_none() && has_allowances())
         })
     }
 

@@ -103,7 +103,7 @@ pub(super) fn revise(
             "app {name} has no such earlier revision; `bellows history {name}` lists the kept ones"
         ))
     })?;
-    super::image_volumes::keep_in_rollback(&ctx.view, &mut spec)?;
+    super::image_volumes::keep_in_rollback(&ctx.view, app, &mut spec)?;
     check_permitted(ctx, &spec)?;
     if let Some(key) = volume_keys(&spec).find(|key| !ctx.view.model.volumes.contains_key(key)) {
         return Err(Refusal::Conflict(format!(

@@ -9,7 +9,7 @@ use bellows_types::{AppSpec, Bytes, NodeId, RevisionNumber};
 use super::upgrade::require_latest;
 use crate::context::ClusterView;
 use crate::model::command::{AppDeclaration, KeptFiles, Refusal};
-use crate::model::volumes::{UnsavedFolder, key_in_command, volume_keys};
+use crate::model::volumes::{UnsavedFolder, key_in_command, mounts_volume, volume_keys};
 use crate::model::{App, Model, object_key};
 use crate::request::ImageVolumeNames;
 
@@ -69,9 +69,31 @@ pub(super) fn complete(
 }
 
 /// Lets an earlier revision keep the volumes that were added since, as an `apply` of its file would.
-pub(super) fn keep_in_rollback(view: &ClusterView<'_>, spec: &mut AppSpec) -> Result<(), Refusal> {
+///
+/// A rollback keeps the number of replicas, so what was disposable only for the sake of several is not any more.
+pub(super) fn keep_in_rollback(view: &ClusterView<'_>, app: &App, spec: &mut AppSpec) -> Result<(), Refusal> {
+    let current = &app.current.spec;
+    let had_several = spec.most_replicas() > 1;
+    let mut restored = app.with_wanted(spec.clone());
+    let has_one = restored.most_replicas() <= 1;
+    let added = |path: &String| current.volumes().iter().any(|one| one.path == *path && is_for_image(current, one));
     let names = names_of_stored(spec);
-    if spec.most_replicas() > 1 { Ok(()) } else { complete(view, spec, &[], names.as_ref()).map(drop) }
+    if !had_several {
+        complete(view, spec, &[], names.as_ref())?;
+    } else if has_one && restored.disposable.iter().any(added) {
+        restored.disposable.retain(|path| !added(path));
+        complete(view, &mut restored, &[], names.as_ref())?;
+        *spec = restored;
+    }
+    // The revision may never have run on that volume. With this change it is tried first, and the running one can return.
+    for mount in &mut spec.template.main.mounts.volumes {
+        let stops = |one: &VolumeMount| one.name == mount.name && one.on_new_image == OnNewImage::Stop;
+        if current.volumes().iter().any(stops) {
+            mount.on_new_image = OnNewImage::Stop;
+        }
+    }
+    // Without the volume, the next replica would not wait for the copy.
+    volume_keys(current).filter(|key| !mounts_volume(spec, key)).try_for_each(|key| view.require_saved_files(&key))
 }
 
 /// A service of a project may be from a Compose file, whose volumes never stop a rollout.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use bellows_types::app::mounts::SecretMount;
+use bellows_types::app::mounts::{OnNewImage, SecretMount};
 use bellows_types::{AppId, AppSpec, Generation, NodeId};
 
 use super::image_volumes::{completed_revisions, names_of_stored, node_of_oldest_replica, undeclared, volume_for};
@@ -36,8 +36,8 @@ pub(super) fn complete(
     let is_single = is_single(app);
 
     let missing = undeclared(&app.current.spec, folders);
-    let revisions = completed_revisions(view, app, |spec| *spec = completed(view, spec, &missing, is_single));
-    let spec = completed(view, &app.current.spec, &missing, is_single);
+    let revisions = completed_revisions(view, app, |spec| *spec = completed(view, app, spec, &missing, is_single));
+    let spec = completed(view, app, &app.current.spec, &missing, is_single);
     let nodes = place_volumes(view, app, &spec)?;
     let placed = |(key, mount)| nodes.get(&key).map(|node| (key, (*node, UnsavedFolder::of(id, &spec, mount))));
     let volumes = volume_keys(&spec).zip(spec.volumes()).filter_map(placed).collect();
@@ -91,12 +91,16 @@ pub(super) fn as_before_the_upgrade(view: &ClusterView<'_>, app: &AppRequest) ->
     is_stored.then(|| AppRequest { image: ImageFacts { folders: Vec::new(), ..app.image.clone() }, ..app.clone() })
 }
 
-fn completed(view: &ClusterView<'_>, stored: &AppSpec, folders: &[String], is_single: bool) -> AppSpec {
+fn completed(view: &ClusterView<'_>, app: &App, stored: &AppSpec, folders: &[String], is_single: bool) -> AppSpec {
     let mut spec = stored.clone();
     let names = names_of_stored(stored);
     for path in undeclared(stored, folders) {
         if is_single && spec.most_replicas() <= 1 {
-            let (mount, size) = volume_for(view.model, &spec, &path, names.as_ref());
+            let (mut mount, size) = volume_for(view.model, &spec, &path, names.as_ref());
+            // It has worked only without the volume: see `keep_in_rollback`.
+            if stored.template.main.image_digest != app.current.spec.template.main.image_digest {
+                mount.on_new_image = OnNewImage::Keep;
+            }
             spec.add_volume(mount, size);
         } else {
             spec.disposable.push(path);

@@ -381,3 +381,34 @@ fn stored_apps_with_several_replicas_keep_running_scaling_and_rolling_back() {
         assert_eq!(cluster.running(cluster.app("web")).len(), 4);
     }
 }
+
+#[test]
+fn a_rollback_to_a_revision_with_several_replicas_keeps_the_files_of_the_only_one() {
+    let policy = Scale::Auto(elastic(1, 3, A_WHILE, vec![ScalingPolicy::Concurrency { target: 1 }]));
+    for scale in [Scale::Fixed { replicas: 2 }, policy] {
+        let mut cluster = before_the_upgrade();
+        deploy(&mut cluster, apply(AppSpec { scale: scale.clone(), ..app("wiki", 1).with_image("wiki:1") }));
+        deploy(&mut cluster, apply(app("wiki", 1)));
+        cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+        complete(&mut cluster, "wiki");
+        if matches!(scale, Scale::Auto(_)) {
+            refuse(&mut cluster, revise("wiki", Some(1)), "bellows restart wiki");
+            continue;
+        }
+        deploy(&mut cluster, revise("wiki", Some(1)));
+        assert_eq!(volumes(&cluster, "wiki"), ["wiki--data:/data"]);
+        assert!(create_volume(&mut cluster).1.is_some());
+        assert_eq!(cluster.running(cluster.app("wiki")).len(), 1);
+    }
+}
+
+#[test]
+fn a_volume_does_not_wait_for_the_files_of_a_revision_that_declares_them_disposable() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, Request::SetNodeState { node: "n2".to_owned(), state: NodeState::Cordoned });
+    deploy(&mut cluster, apply(app("wiki", 1)));
+    complete(&mut cluster, "wiki");
+    deploy(&mut cluster, with_folders(AppSpec { disposable: vec!["/data".to_owned()], ..app("wiki", 1) }, &["/data"]));
+    create_volume(&mut cluster);
+    assert!(cluster.core.model().unsaved_folders.is_empty());
+}
