@@ -71,7 +71,7 @@ impl CallServer {
         let Some((replica, spec)) = found.await.map_err(|_| CallerDisconnected)? else { return Ok(None) };
         let mounts = self.mounts.clone();
         blocking(move || {
-            // The disk may be too full for this, and the copy can work all the same.
+            // The copy can work without this.
             if let Err(error) = mounts.containers.hold_files(replica) {
                 tracing::warn!(%replica, error = error_chain(&error), "the replica's files will end with this agent");
             }

@@ -299,6 +299,9 @@ impl Driver {
         for record in &records {
             if let Record::Ended { replica, .. } = record {
                 self.mounts.volumes.release_layer(*replica);
+                if self.mounts.volumes.outdated_layer(*replica).is_some() {
+                    self.queue.push_urgent(Job::StoreFiles(*replica));
+                }
             }
         }
         self.persist(records)?;

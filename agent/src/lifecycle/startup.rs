@@ -212,7 +212,7 @@ impl Components {
             images,
             containers: self.containers.clone(),
             running: Mutex::default(),
-            unstored: Mutex::default(),
+            layer_copy: Mutex::default(),
         });
         self.spawn_until_closing(mounts.clone().update_secrets());
         mounts

@@ -100,16 +100,26 @@ impl StoredState {
         }
     }
 
-    /// Keeps new replicas from taking the layers of those that have been launched.
+    /// Keeps new replicas from taking the layers of those that have been launched, or whose files are held.
     fn claim_layers(&self) {
         let live = live_replicas(&self.records);
+        let runs = |replica: ReplicaId| {
+            self.adopted.iter().any(|container| {
+                matches!(container, AdoptedContainer::Running(one) if parse_container_id(&one.id).is_some_and(|id| id.0 == replica))
+            })
+        };
         for record in &self.records {
-            let Record::Ordered { replica, app, .. } = record else { continue };
-            let Some(spec) = live.get(replica).and_then(|digest| self.specs.find(digest)) else { continue };
-            if spec.like_docker.is_some()
-                && self.logged.iter().any(|one| one.attempt.0 == *replica)
-                && let Err(error) = self.volumes.adopt_layer(*replica, *app, spec)
-            {
+            let &Record::Ordered { replica, app, ref digest, .. } = record else { continue };
+            let Some(spec) = self.specs.find(digest).filter(|spec| spec.like_docker.is_some()) else { continue };
+            let claimed = match live.contains_key(&replica) {
+                true if runs(replica) => self.volumes.adopt_layer(replica, app, spec),
+                true if self.logged.iter().any(|one| one.attempt.0 == replica) => {
+                    self.volumes.claim_layer(replica, app, spec).map(drop)
+                }
+                false if self.held.contains(&replica) => self.volumes.adopt_ended(replica, app, spec),
+                _ => Ok(()),
+            };
+            if let Err(error) = claimed {
                 tracing::error!(%replica, error = bellows_types::error_chain(&error), "cannot keep the files of a replica");
             }
         }

@@ -59,6 +59,8 @@ pub(crate) enum Job {
     },
     /// Delete the files of a replica that has ended.
     DeleteFiles(ReplicaId),
+    /// Keep the files of a replica that has ended before its stored layer has got them.
+    StoreFiles(ReplicaId),
     /// Delete the attempt's log and record.
     Forget {
         replica: ReplicaId,

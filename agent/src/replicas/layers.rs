@@ -3,10 +3,9 @@
 //! A container that an earlier release has started runs without one. Its files are copied there when it ends, and are
 //! kept until that has worked.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::PoisonError;
 
 use bellows_agent_core::input::LaunchFailure;
 use bellows_agent_core::{AppId, ReplicaId};
@@ -16,7 +15,7 @@ use bellows_types::error_chain;
 use bellows_types::volume::HeldLayer;
 
 use super::mounts::ReplicaMounts;
-use crate::volumes::{ClaimedLayer, VolumeError};
+use crate::volumes::VolumeError;
 
 impl ReplicaMounts {
     /// Returns the file of the replica's stored layer, if its app has one.
@@ -29,9 +28,11 @@ impl ReplicaMounts {
         if spec.like_docker.is_none() {
             return Ok(None);
         }
-        let claimed = self.store_again(app, Some(replica)).and_then(|()| self.volumes.claim_layer(replica, app, spec));
+        let claimed = self.store_again(app).and_then(|()| self.volumes.claim_layer(replica, app, spec));
         let claimed =
             claimed.map_err(|error| LaunchFailure::Transient(format!("its files: {}", error_chain(&error))))?;
+        // A restart goes on with the files of the last attempt.
+        self.volumes.set_layer_current(replica, false);
         if let Some(predecessor) = claimed.as_ref().and_then(|layer| layer.predecessor) {
             self.containers.delete_files(predecessor);
         }
@@ -40,61 +41,55 @@ impl ReplicaMounts {
 
     /// Makes a layer's file complete and unmounts it, so that it can be renamed or sent to another node.
     pub(crate) fn unmount_layer(&self, name: HeldLayer) -> Result<(), VolumeError> {
-        self.store_again(name.layer.app, None)?;
+        self.store_again(name.layer.app)?;
         self.containers.delete_files(name.last);
         Ok(())
     }
 
     pub(crate) fn delete_layer(&self, name: HeldLayer) -> Result<(), VolumeError> {
         self.volumes.delete_layer(name)?;
-        self.unstored().remove(&name.last);
         self.containers.delete_files(name.last);
         Ok(())
     }
 
     /// Deletes the files of a replica's last attempt, unless its stored layer has yet to get them.
     pub(crate) fn delete_files(&self, replica: ReplicaId) {
-        if !self.unstored().contains_key(&replica) {
+        if self.volumes.outdated_layer(replica).is_none() {
             self.containers.delete_files(replica);
         }
     }
 
     /// Copies the files of an ended attempt into its stored layer, if it has run without that.
     pub(crate) fn store_temporary_layer(&self, replica: ReplicaId) -> Result<(), VolumeError> {
-        let Some(layer) = self.volumes.layer_of_replica(replica) else { return Ok(()) };
-        let stored = self.store(replica, &layer);
-        match stored {
-            Ok(()) => self.unstored().remove(&replica),
-            Err(_) => self.unstored().insert(replica, layer),
-        };
-        stored
-    }
-
-    /// Repeats the copies of an app that have failed, except that of a replica which restarts with its own files.
-    fn store_again(&self, app: AppId, restarting: Option<ReplicaId>) -> Result<(), VolumeError> {
-        // The lock is held throughout, so that two threads never fill one layer.
-        let mut unstored = self.unstored();
-        for (replica, layer) in unstored.clone() {
-            if layer.app == app && Some(replica) != restarting {
-                self.store(replica, &layer)?;
-                unstored.remove(&replica);
-            }
-        }
-        Ok(())
-    }
-
-    fn store(&self, replica: ReplicaId, layer: &ClaimedLayer) -> Result<(), VolumeError> {
-        if OpenVolume::if_mounted(&layer.file).map_err(VolumeError::NotStored)?.is_some() {
+        // Other replicas do not wait for the lock.
+        if self.volumes.outdated_layer(replica).is_none() {
             return Ok(());
         }
+        let _only_copy = self.layer_copy.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(layer) = self.volumes.outdated_layer(replica) else { return Ok(()) };
         let save = || {
+            if OpenVolume::if_mounted(&layer.file)?.is_some() {
+                return Ok(());
+            }
             let Some(root) = self.containers.stopped_root(replica).map_err(io::Error::other)? else { return Ok(()) };
             root.save_as_layer(&self.images.ready(&layer.image).map_err(io::Error::other)?.root, &layer.file)
         };
-        save().map_err(VolumeError::NotStored)
+        save().map_err(VolumeError::NotStored)?;
+        self.volumes.set_layer_current(replica, true);
+        Ok(())
     }
 
-    fn unstored(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, ClaimedLayer>> {
-        self.unstored.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Lets the files of a replica that has ended outlast this agent, if they cannot be copied.
+    pub(crate) fn store_or_hold(&self, replica: ReplicaId) {
+        if self.store_temporary_layer(replica).is_err()
+            && let Err(error) = self.containers.hold_files(replica)
+        {
+            tracing::error!(%replica, error = error_chain(&error), "the replica's files will end with this agent");
+        }
+    }
+
+    /// Repeats the copies of an app that have failed.
+    fn store_again(&self, app: AppId) -> Result<(), VolumeError> {
+        self.volumes.ended_unstored(app).into_iter().try_for_each(|replica| self.store_temporary_layer(replica))
     }
 }

@@ -23,7 +23,7 @@ use nix::sys::signal::Signal;
 use super::containers::{ContainerRuntime, container_id};
 use crate::images::Images;
 use crate::leader::secrets::SecretCache;
-use crate::volumes::{ClaimedLayer, VolumeStore};
+use crate::volumes::VolumeStore;
 use crate::wire::convert::own_manifest;
 
 /// Updates that failed are repeated at this interval.
@@ -38,8 +38,8 @@ pub(crate) struct ReplicaMounts {
     pub(crate) containers: Arc<dyn ContainerRuntime>,
     /// Running attempts with mounts.
     pub(crate) running: Mutex<BTreeMap<ReplicaId, (u32, Arc<AppSpec>)>>,
-    /// Replicas of an earlier release whose files could not be copied into their stored layers yet.
-    pub(crate) unstored: Mutex<BTreeMap<ReplicaId, ClaimedLayer>>,
+    /// Keeps two threads from filling one stored layer.
+    pub(crate) layer_copy: Mutex<()>,
 }
 
 impl ReplicaMounts {
@@ -189,8 +189,8 @@ fn follow_image(
     }
     let VolumeMount { name, path, .. } = volume;
     Err(LaunchFailure::Permanent(format!(
-        "volume {name} would hide the image's new files. To use those, add `disposable: [{path}]`; \
-         to keep the volume's, add `volumes: [{{name: {name}, path: {path}}}]`"
+        "volume {name} would hide the image's new files. To keep the data, add `volumes: [{{name: {name}, path: {path}}}]`; \
+         to use the image's files instead, add `disposable: [{path}]`"
     )))
 }
 

@@ -28,8 +28,14 @@ pub(crate) struct ClaimedLayer {
     pub(crate) image: String,
     /// The replica that had it before, whose mounts may still exist.
     pub(crate) predecessor: Option<ReplicaId>,
-    /// An earlier release has started the replica's container without it.
-    pub(super) is_unused: bool,
+}
+
+/// The layer of a replica that runs without it, because an earlier release has started its container.
+#[derive(Debug)]
+pub(super) struct UnusedLayer {
+    layer: ClaimedLayer,
+    /// It has got the files of the replica's last attempt.
+    pub(super) is_current: bool,
 }
 
 impl VolumeStore {
@@ -51,10 +57,8 @@ impl VolumeStore {
             fs::rename(&old, &file).map_err(failed_to("rename", &old))?;
         }
         let predecessor = taken.map(|old| old.last);
-        let claimed = ClaimedLayer { app, file, image: own_manifest(spec).to_owned(), predecessor, is_unused: false };
-        if state.layer_users.insert(replica, claimed.clone()).is_some_and(|earlier| earlier.is_unused) {
-            self.publish(&mut state);
-        }
+        let claimed = ClaimedLayer { app, file, image: own_manifest(spec).to_owned(), predecessor };
+        state.layer_users.insert(replica, claimed.clone());
         drop(state);
 
         if found.is_none() {
@@ -68,18 +72,44 @@ impl VolumeStore {
         Ok(Some(claimed))
     }
 
-    /// As [`Self::claim_layer`], for a replica that an earlier agent has launched.
+    /// As [`Self::claim_layer`], for a replica whose container has outlasted an earlier agent.
     pub(crate) fn adopt_layer(&self, replica: ReplicaId, app: AppId, spec: &AppSpec) -> Result<(), VolumeError> {
-        let Some(ClaimedLayer { file, .. }) = self.claim_layer(replica, app, spec)? else { return Ok(()) };
-        let is_unused = OpenVolume::if_mounted(&file).map_err(failed_to("open", &file))?.is_none();
-        let mut state = self.state();
-        state.layer_users.entry(replica).and_modify(|layer| layer.is_unused = is_unused);
-        self.publish(&mut state);
+        let Some(layer) = self.claim_layer(replica, app, spec)? else { return Ok(()) };
+        if OpenVolume::if_mounted(&layer.file).map_err(failed_to("open", &layer.file))?.is_none() {
+            let mut state = self.state();
+            state.unused_layers.insert(replica, UnusedLayer { layer, is_current: false });
+            self.publish(&mut state);
+        }
         Ok(())
     }
 
-    pub(crate) fn layer_of_replica(&self, replica: ReplicaId) -> Option<ClaimedLayer> {
-        self.state().layer_users.get(&replica).cloned()
+    /// As [`Self::adopt_layer`], for a replica that has ended and whose files are held.
+    pub(crate) fn adopt_ended(&self, replica: ReplicaId, app: AppId, spec: &AppSpec) -> Result<(), VolumeError> {
+        if self.stored_layers()?.iter().any(|name| name.last == replica) {
+            self.adopt_layer(replica, app, spec)?;
+            self.release_layer(replica);
+        }
+        Ok(())
+    }
+
+    /// Returns the layer that has yet to get the files of this replica.
+    pub(crate) fn outdated_layer(&self, replica: ReplicaId) -> Option<ClaimedLayer> {
+        self.state().unused_layers.get(&replica).filter(|unused| !unused.is_current).map(|unused| unused.layer.clone())
+    }
+
+    /// Returns the ended replicas of an app whose layers have yet to get their files.
+    pub(crate) fn ended_unstored(&self, app: AppId) -> Vec<ReplicaId> {
+        let state = self.state();
+        let of_app = state.unused_layers.iter().filter(|(_, unused)| unused.layer.app == app && !unused.is_current);
+        of_app.map(|(replica, _)| *replica).filter(|replica| !state.layer_users.contains_key(replica)).collect()
+    }
+
+    /// Does nothing for a replica that uses its layer.
+    pub(crate) fn set_layer_current(&self, replica: ReplicaId, is_current: bool) {
+        let mut state = self.state();
+        let Some(unused) = state.unused_layers.get_mut(&replica) else { return };
+        unused.is_current = is_current;
+        self.publish(&mut state);
     }
 
     /// Lets another replica take the layer over. Does not wait for slow work.
@@ -97,6 +127,7 @@ impl VolumeStore {
             opened => opened.map_err(failed_to("open", &path))?,
         };
         fs::remove_file(&path).map_err(failed_to("delete", &path))?;
+        state.unused_layers.remove(&name.last);
         self.publish(&mut state);
         drop(state);
         Ok(())

@@ -117,7 +117,7 @@ impl VolumeStore {
         Ok(VolumeReport {
             files,
             layers: self.stored_layers()?,
-            unstored: state.layer_users.iter().filter(|(_, layer)| layer.is_unused).map(|(id, _)| *id).collect(),
+            unstored: state.unused_layers.iter().filter(|(_, layer)| !layer.is_current).map(|(id, _)| *id).collect(),
             room: self.room()?,
             problem: volume::missing_requirement(),
         })

@@ -92,6 +92,7 @@ impl Worker {
             Job::Kill { replica, attempt } => self.kill(replica, attempt),
             Job::Reap { replica, attempt } => self.reap(replica, attempt),
             Job::DeleteFiles(replica) => self.mounts.delete_files(replica),
+            Job::StoreFiles(replica) => self.mounts.store_or_hold(replica),
             Job::Forget { replica, attempt } => self.forget(replica, attempt),
             Job::Freeze { replica, attempt, request, reply } => self.freeze(replica, attempt, request, reply),
             Job::Sample { replica, attempt } => {

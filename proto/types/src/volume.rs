@@ -82,7 +82,7 @@ pub struct VolumeReport {
     pub problem: Option<String>,
     #[serde(default)]
     pub layers: Vec<HeldLayer>,
-    /// Replicas that an earlier release has started. Their stored layers get their files when they stop.
+    /// Replicas that an earlier release has started. Their stored layers get their files when they have stopped.
     #[serde(default)]
     pub unstored: Vec<ReplicaId>,
 }

@@ -1,18 +1,22 @@
 //! Lets the files of an ended container outlast this process, though not a reboot.
 //!
 //! The kernel frees a writable layer with its last mount. A holder is an idle process whose standard input is that
-//! mount. A file in `held`, named after the key, says which process it is.
+//! mount. A file that is named after the key says which process it is. That file is in memory, because holders are
+//! needed most when the disk is full.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use rustix::process::{Signal, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use super::config::LauncherCommand;
 use super::process_identity::{self, ProcessIdentity};
@@ -25,6 +29,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub struct HeldFiles {
+    /// The folder is removed with its last record, which must not happen while another is written.
+    change: Mutex<()>,
     folder: PathBuf,
     boot: [u8; 16],
 }
@@ -41,15 +47,17 @@ struct HolderRecord {
 
 impl HeldFiles {
     pub fn new(state: &Path, boot: [u8; 16]) -> Self {
-        Self { folder: state.join("held"), boot }
+        let name = hex::encode(&Sha256::digest(state.as_os_str().as_encoded_bytes())[..8]);
+        Self { change: Mutex::default(), folder: format!("/run/bellows-held-{name}").into(), boot }
     }
 
     /// Starts a holder for a root file system, unless the key has one.
     pub fn hold(&self, key: &str, root: &StoppedRoot, launcher: &LauncherCommand) -> io::Result<()> {
+        let _change = self.change.lock().unwrap_or_else(PoisonError::into_inner);
         if self.holder(key)?.is_some() {
             return Ok(());
         }
-        fs::create_dir_all(&self.folder)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
         let mut command = Command::new(&launcher.program);
         command.args(&launcher.args).env(HOLDER_VARIABLE, key).current_dir("/").process_group(0);
         let mut process = command.stdin(root.root.try_clone()?).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
@@ -87,8 +95,9 @@ impl HeldFiles {
             exits_within(pidfd.as_fd(), EXIT_TIMEOUT)?;
             process_identity::reap(pidfd.as_fd());
         }
-        match fs::remove_file(self.folder.join(key)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        let _change = self.change.lock().unwrap_or_else(PoisonError::into_inner);
+        match fs::remove_file(self.folder.join(key)).and_then(|()| fs::remove_dir(&self.folder)) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty) => Ok(()),
             removed => removed,
         }
     }
@@ -99,7 +108,7 @@ impl HeldFiles {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
-        // Only a full disk or a power failure leaves a record incomplete, and neither leaves its holder alive.
+        // The holder of an incomplete record was killed.
         let record = serde_json::from_slice::<HolderRecord>(&text).ok();
         let Some(record) = record.filter(|record| record.boot == self.boot) else { return Ok(None) };
         Ok(ProcessIdentity { pid: record.pid, mark: record.mark }.alive()?.map(|pidfd| (record, pidfd)))

@@ -183,7 +183,8 @@ fn take_reports(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, m
             // The agent repeats the result of a run with each heartbeat until it is in the log.
             // It also keeps the files of a service's last replica until the acknowledgement.
             let is_awaited = ctx.model.active_run(report.app).is_some_and(|run| run.awaits(report.id));
-            if !is_awaited && !ctx.view().has_files_to_save(report.app, node) {
+            let is_unstored = ctx.state.volumes.unstored(node).contains(&report.id);
+            if !is_awaited && !is_unstored && !ctx.view().has_files_to_save(report.app, node) {
                 ended.push(report.id);
             }
             replica_report::ended(ctx, node, std::mem::take(report), end);

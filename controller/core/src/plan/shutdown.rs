@@ -56,8 +56,7 @@ pub fn save_files(ctx: &mut LeaderContext<'_>, app: AppId) {
 }
 
 fn is_unstored(view: &ClusterView<'_>, replica: &Replica) -> bool {
-    replica.ownership != OwnershipStatus::Orphan
-        && view.state.volumes.disk(replica.node).is_some_and(|disk| disk.unstored.contains(&replica.id))
+    replica.ownership != OwnershipStatus::Orphan && view.state.volumes.unstored(replica.node).contains(&replica.id)
 }
 
 /// Returns `None` unless the node's server shuts down.
@@ -70,6 +69,8 @@ pub fn progress(view: &ClusterView<'_>, node: NodeId) -> Option<ShutdownProgress
     let unsaved =
         view.model.volumes.iter().filter(|(key, volume)| volume.node == node && view.files_for(key).is_some());
     let mut progress = ShutdownProgress { replicas: unsaved.map(|_| 1).sum(), ..ShutdownProgress::default() };
+    let failed_copies = view.state.volumes.unstored(node).iter().filter(|id| view.state.replicas.get(**id).is_none());
+    progress.replicas += failed_copies.map(|_| 1).sum::<u32>();
     for app in services_to_move(view, node) {
         progress.replicas += 1;
         progress.without_capacity += u32::from(!view.state.volumes.layer_moves.contains_key(&app));

@@ -89,6 +89,11 @@ impl VolumeStatus {
         self.disks.get(&node)
     }
 
+    /// Returns the replicas whose stored layers have yet to get their files.
+    pub fn unstored(&self, node: NodeId) -> &[ReplicaId] {
+        self.disk(node).map_or(&[], |disk| &disk.unstored)
+    }
+
     pub fn room(&self, node: NodeId) -> Option<Bytes> {
         self.disk(node).map(|disk| disk.room)
     }

@@ -216,7 +216,14 @@ fn a_shutdown_stops_a_replica_that_runs_without_its_layer_and_waits_for_that() {
     cluster.run(Millis(5_000));
     assert_eq!(progress(&cluster), Some(ShutdownProgress { replicas: 1, without_capacity: 0 }));
     cluster.run(A_WHILE);
-    assert_eq!((nodes(&cluster), progress(&cluster)), (vec![], Some(ShutdownProgress::default())));
+    // Its copy has failed, so the agent must keep its files.
+    assert_eq!((nodes(&cluster), progress(&cluster).map(|left| left.replicas)), (vec![], Some(1)));
+    assert_eq!(cluster.agents[&home].replicas.len(), 1);
+
+    cluster.agents.get_mut(&home).expect("it joined").facts.volumes.unstored.clear();
+    report(&mut cluster, home, layer);
+    cluster.run(A_WHILE);
+    assert_eq!((cluster.agents[&home].replicas.len(), progress(&cluster)), (0, Some(ShutdownProgress::default())));
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! Replicas that the previous release has started without volumes keep their files when they next stop.
 
+use std::fs;
 use std::path::Path;
 
 use bellows_types::feature_level::LATEST;
 
 use super::{Release, utf8, words};
 use crate::eventually;
-use crate::support::cli::{BELLOWS, field};
+use crate::support::cli::{BELLOWS, Cli, field};
 use crate::support::cluster_processes::ClusterProcesses;
 use crate::support::replica_processes::kill_process;
 use crate::support::{images, machine};
@@ -64,29 +65,43 @@ fn the_upgrade_restarts_nothing_and_the_next_stop_loses_nothing() {
     cluster.end();
 }
 
-#[test(alone)]
-fn the_first_reboot_after_the_upgrade_loses_nothing() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let released = Release::PREVIOUS.executable(folder.path());
+/// Returns a cluster of one node, on which the previous release has deployed these files before an upgrade.
+fn upgraded(folder: &Path, files: &[&str], prepare: impl FnOnce(&Cli)) -> ClusterProcesses {
+    let released = Release::PREVIOUS.executable(folder);
     machine(&["busybox", "mkfs.ext4", "umoci"]);
     let mut cluster = ClusterProcesses::start_with(&released, 1);
     let old = cluster.cli.clone();
-    old.json(&["image", "load", utf8(&images::busybox(folder.path())), "--name", "busybox"]);
-    let service = "image: busybox, init: true, command: sleep 999";
-    let services = format!("blog: {{{service}}}, db: {{{service}, volumes: ['data:/data']}}");
-    let volumes = "data: {x-bellows: {size: 16Mi}}";
-    old.apply(&format!("{{name: shop, services: {{{services}}}, volumes: {{{volumes}}}}}"), &["--wait"]);
-    let apps = ["shop-blog", "shop-db"];
-    apps.iter().for_each(|app| assert_eq!(shell(&old, app, "echo -n mine >/own"), ""));
+    old.json(&["image", "load", utf8(&images::busybox(folder)), "--name", "busybox"]);
+    for name in ["one", "two"] {
+        old.json(&["image", "load", utf8(&images::busybox_with_volume(&folder.join(name), name)), "--name", name]);
+    }
+    files.iter().for_each(|file| drop(old.apply(file, &["--wait"])));
+    prepare(&old);
 
     let today = Path::new(BELLOWS);
     cluster.all().for_each(|process| process.replace(today));
-    let cli = old.using(today);
-    cluster.cli = cli.clone();
+    cluster.cli = old.using(today);
     eventually(|| {
-        let members = cli.json(&words("member ls")).to_string();
+        let members = cluster.cli.json(&words("member ls")).to_string();
         members.contains(&format!("\"feature_level\":{LATEST}")).then_some(()).ok_or(members)
     });
+    cluster
+}
+
+fn write_own_file(cli: &Cli, app: &str) {
+    assert_eq!(shell(cli, app, "echo -n mine >/own"), "");
+}
+
+#[test(alone)]
+fn the_first_reboot_after_the_upgrade_loses_nothing() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let service = "image: busybox, init: true, command: sleep 999";
+    let services = format!("blog: {{{service}}}, db: {{{service}, volumes: ['data:/data']}}");
+    let volumes = "data: {x-bellows: {size: 16Mi}}";
+    let project = format!("{{name: shop, services: {{{services}}}, volumes: {{{volumes}}}}}");
+    let apps = ["shop-blog", "shop-db"];
+    let mut cluster = upgraded(folder.path(), &[&project], |old| apps.iter().for_each(|app| write_own_file(old, app)));
+    let cli = cluster.cli.clone();
 
     let state = field(&cluster.agents[0].ready, "state");
     cli.json(&["shutdown-notice", "--state", &state, "--in", "1m"]);
@@ -99,5 +114,44 @@ fn the_first_reboot_after_the_upgrade_loses_nothing() {
         until_prints(&cli, app, "cat /own", "mine");
         cli.json(&["rm", app, "--wait"]);
     }
+    cluster.end();
+}
+
+#[test(alone)]
+fn files_whose_copy_has_failed_outlast_the_agent() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut cluster = upgraded(folder.path(), &[PROJECT], |old| write_own_file(old, "shop-blog"));
+    let cli = cluster.cli.clone();
+    let layers = Path::new(&field(&cluster.agents[0].ready, "state")).join("layers");
+    let layer = fs::read_dir(&layers).expect("it exists").next().expect("a layer").expect("readable").path();
+    let aside = layers.with_file_name("aside");
+    fs::rename(&layer, &aside).and_then(|()| fs::create_dir(&layer)).expect("writable");
+
+    cli.json(&words("restart shop-blog"));
+    eventually(|| {
+        let replicas = cli.json(&words("replicas shop-blog --ended")).to_string();
+        replicas.contains("its files").then_some(()).ok_or(replicas)
+    });
+    cluster.agents[0].kill();
+    fs::remove_dir(&layer).and_then(|()| fs::rename(&aside, &layer)).expect("writable");
+    cluster.agents[0].start_again();
+    until_prints(&cli, "shop-blog", "cat /own", "mine");
+    cli.json(&words("rm shop-blog --wait"));
+    cluster.end();
+}
+
+#[test(alone)]
+fn a_rollback_to_an_image_with_other_files_leaves_the_app_running_with_its_data() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let files =
+        ["one", "two"].map(|image| format!("{{name: wiki, image: {image}, command: [sleep, '999'], stop_grace: 0s}}"));
+    let write = |old: &Cli| assert_eq!(shell(old, "wiki", "echo -n -mine >/www/page"), "");
+    let cluster = upgraded(folder.path(), &files.each_ref().map(String::as_str), write);
+    let cli = cluster.cli.clone();
+    eventually(|| (cli.rows(&words("volume ls")).len() == 1).then_some(()).ok_or("there is no volume".to_owned()));
+
+    cli.fails(&words("rollback wiki --wait --timeout 1m"), "would hide the image's new files");
+    until_prints(&cli, "wiki", "cat /www/*", "two-mine");
+    cli.json(&words("rm wiki --wait"));
     cluster.end();
 }
