@@ -1,6 +1,6 @@
 //! Reads what an earlier agent has left: its journal, its containers, images and volumes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bellows_agent_core::{Bytes, CpuMilli, Record, ReplicaId, Resources, SpecDigest};
@@ -86,13 +86,18 @@ impl StoredState {
         self.adopted.iter().filter_map(logged).collect()
     }
 
+    fn running_replicas(&self) -> impl Iterator<Item = ReplicaId> {
+        self.adopted.iter().filter_map(|container| match container {
+            AdoptedContainer::Running(running) => parse_container_id(&running.id).map(|(replica, _)| replica),
+            _ => None,
+        })
+    }
+
     /// Gives running containers their claims, before a session can bring a call.
     fn claim_volumes(&self) {
         let live = live_replicas(&self.records);
         super::unmanaged::hold_volumes(&self.adopted, &live, &self.specs, &self.volumes);
-        for container in &self.adopted {
-            let AdoptedContainer::Running(running) = container else { continue };
-            let Some((replica, _)) = parse_container_id(&running.id) else { continue };
+        for replica in self.running_replicas() {
             let Some(spec) = live.get(&replica).and_then(|digest| self.specs.find(digest)) else { continue };
             for volume in spec.mounts.iter().flat_map(|mounts| &mounts.volumes) {
                 self.volumes.adopt_claim(replica, &spec.tenant, volume);
@@ -103,16 +108,12 @@ impl StoredState {
     /// Keeps new replicas from taking the layers of those that have been launched, or whose files are held.
     fn claim_layers(&self) {
         let live = live_replicas(&self.records);
-        let runs = |replica: ReplicaId| {
-            self.adopted.iter().any(|container| {
-                matches!(container, AdoptedContainer::Running(one) if parse_container_id(&one.id).is_some_and(|id| id.0 == replica))
-            })
-        };
+        let running: BTreeSet<ReplicaId> = self.running_replicas().collect();
         for record in &self.records {
             let &Record::Ordered { replica, app, ref digest, .. } = record else { continue };
             let Some(spec) = self.specs.find(digest).filter(|spec| spec.like_docker.is_some()) else { continue };
             let claimed = match live.contains_key(&replica) {
-                true if runs(replica) => self.volumes.adopt_layer(replica, app, spec),
+                true if running.contains(&replica) => self.volumes.adopt_layer(replica, app, spec),
                 true if self.logged.iter().any(|one| one.attempt.0 == replica) => {
                     self.volumes.claim_layer(replica, app, spec).map(drop)
                 }

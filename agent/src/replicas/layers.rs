@@ -81,9 +81,9 @@ impl ReplicaMounts {
 
     /// Lets the files of a replica that has ended outlast this agent, if they cannot be copied.
     pub(crate) fn store_or_hold(&self, replica: ReplicaId) {
-        if self.store_temporary_layer(replica).is_err()
-            && let Err(error) = self.containers.hold_files(replica)
-        {
+        let Err(cause) = self.store_temporary_layer(replica) else { return };
+        tracing::warn!(%replica, error = error_chain(&cause), "the replica's files are held until they can be copied");
+        if let Err(error) = self.containers.hold_files(replica) {
             tracing::error!(%replica, error = error_chain(&error), "the replica's files will end with this agent");
         }
     }
