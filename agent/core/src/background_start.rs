@@ -25,7 +25,12 @@ impl AgentCore {
     /// Call after a sample. Only a leader starts the replacement, so nothing is ended without one.
     pub(crate) fn end_if_stalled(&mut self, now: Timestamp, id: ReplicaId) {
         if self.session.is_some() && self.replicas.get(&id).is_some_and(|replica| replica.has_stalled(now)) {
-            self.end_standby(now, id, "unready", "it started in the background, and became idle without getting ready");
+            self.end_by_itself(
+                now,
+                id,
+                "unready",
+                "it started in the background, and became idle without getting ready",
+            );
         }
     }
 

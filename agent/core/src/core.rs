@@ -218,7 +218,9 @@ impl AgentCore {
             Input::Sampled { samples } => self.sampled(now, samples),
             Input::Freeze { replica, frozen, force, request } => self.freeze(replica, frozen, force, request),
             Input::CommandStarted { replica, attempt } => self.command_started(replica, attempt),
-            Input::FailedWithFullScratch { replica, attempt } => self.failed_with_full_scratch(replica, attempt),
+            Input::FailedWithFullScratch { replica, attempt, problem } => {
+                self.failed_with_full_scratch(replica, attempt, problem)
+            }
             Input::CommandEnded { replica, attempt } => self.command_ended(now, replica, attempt),
             Input::VolumeFrozen { replica, frozen } => self.volume_frozen(now, replica, frozen),
             Input::Headroom(headroom) => self.headroom = Some(headroom),

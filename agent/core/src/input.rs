@@ -118,7 +118,7 @@ pub enum Input {
     /// Follows each `CommandStarted`, also if the command failed.
     CommandEnded { replica: ReplicaId, attempt: u32 },
     /// The writable layer was full when the process failed. `Exited` follows.
-    FailedWithFullScratch { replica: ReplicaId, attempt: u32 },
+    FailedWithFullScratch { replica: ReplicaId, attempt: u32, problem: ScratchProblem },
     /// A backup has frozen one of the replica's volumes, or all of them are thawed again. Applies to the running attempt.
     VolumeFrozen { replica: ReplicaId, frozen: bool },
     /// The kernel's limits were compared with their use. Comes with every measurement.
@@ -172,14 +172,23 @@ pub struct UsageCounters {
     pub busy_mark: bool,
     /// Processes of this attempt that the kernel has killed for lack of memory.
     pub oom_kills: u64,
-    /// The writable part of its file system has next to no room left.
-    pub is_scratch_full: bool,
+    pub scratch_problem: Option<ScratchProblem>,
     /// Its processes are frozen. Known only while it may swap, like the next field.
     pub frozen: bool,
     /// The memory that its pages take in zram.
     pub compressed: Bytes,
     /// The part of `memory` that the kernel can drop. May be zero while `memory` is within its reservation.
     pub cache: Bytes,
+}
+
+/// Why writes into the writable layer of a replica fail, or are about to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScratchProblem {
+    Full,
+    /// The disk under its stored layer is full.
+    DiskFull,
+    /// Its stored layer could not write what it had accepted. The disk has room again, so a new mount would work.
+    LostWrites,
 }
 
 /// An attempt that the runtime still knew when the agent started.

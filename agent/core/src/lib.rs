@@ -55,6 +55,7 @@ pub mod ids;
 mod images;
 pub mod input;
 pub mod journal;
+pub mod layer_space;
 pub mod log_retention;
 mod memory_pressure;
 pub mod names;

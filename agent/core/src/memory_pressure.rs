@@ -37,7 +37,7 @@ impl AgentCore {
                 "it was in standby, and its node ran short of memory ({} of {} used); add memory there, or swap if it has none free",
                 load.used.memory, capacity.memory
             );
-            self.end_standby(now, id, ROOM, &text);
+            self.end_by_itself(now, id, ROOM, &text);
         }
         if excess > Bytes(0) {
             let usage = format!("{} of {} used", load.used.memory, capacity.memory);

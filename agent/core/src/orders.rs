@@ -9,7 +9,7 @@ use crate::ids::{Fence, LastOrder, ReplicaId, SessionId, SpecDigest};
 use crate::input::RunSpec;
 use crate::journal::{JobDeadline, Record};
 use crate::replica::{AcceptedStart, ConditionalStop, ManagedReplica, Phase, StopRequest};
-use crate::report::{AgentReport, RejectedOrder, RejectionCause};
+use crate::report::{AgentReport, Reason, RejectedOrder, RejectionCause};
 use crate::units::{Millis, Resources, Timestamp};
 
 /// What the live replicas of this node take.
@@ -280,6 +280,13 @@ impl AgentCore {
         replica.desired.stop = Some(request.clone());
         self.persist(request.record(id, order));
         self.mark_changed(id);
+    }
+
+    /// Ends a replica without an order.
+    pub(crate) fn end_by_itself(&mut self, now: Timestamp, id: ReplicaId, code: &str, text: &str) {
+        let Some(replica) = self.replicas.get(&id) else { return };
+        let request = StopRequest::at_once(replica.spec.stop_grace, Reason::new(code, text));
+        self.begin_stop(now, id, replica.desired.last_order, request);
     }
 
     pub(crate) fn reject_stop(&mut self, id: ReplicaId, stop: &ConditionalStop, message: String) {

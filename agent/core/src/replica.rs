@@ -6,6 +6,7 @@ use crate::effect::ReplicaEndpoint;
 use crate::health::{Probe, ProbeTracker};
 use crate::ids::{AppId, LastOrder, ReplicaId, RevisionNumber, SpecDigest};
 use crate::input::RunSpec;
+use crate::input::ScratchProblem;
 use crate::journal::{JobDeadline, Record};
 use crate::report::{Activity, ExitStatus, Lifecycle, Reason, ReplicaReport, Termination};
 use crate::standby::Standby;
@@ -15,7 +16,16 @@ use crate::units::{Bytes, Millis, Timestamp};
 use bellows_types::app::DockerState;
 use bellows_types::reason::ROOM;
 
-pub(crate) const SCRATCH_REMEDY: &str = "raise `resources.scratch`, set `resources.scratch_on: disk`, or add a volume";
+impl ScratchProblem {
+    pub(crate) fn remedy(self) -> &'static str {
+        match self {
+            Self::Full => "raise `resources.scratch`, set `resources.scratch_on: disk`, or add a volume",
+            Self::DiskFull | Self::LostWrites => {
+                "free space on its node's disk, for example with `bellows image prune`"
+            }
+        }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ManagedReplica {
@@ -116,7 +126,7 @@ pub(crate) struct ObservedState {
     /// When the last of them ended.
     pub(crate) command_ended_at: Timestamp,
     /// The last attempt that has failed with a full writable layer.
-    pub(crate) filled_scratch_in: Option<u32>,
+    pub(crate) filled_scratch_in: Option<(u32, ScratchProblem)>,
     /// It has ended, and its files stay until a leader acknowledges that.
     pub(crate) keeps_files: bool,
     /// Why a check has passed without reaching the page that should decide, or has not passed yet.
@@ -234,6 +244,11 @@ impl ManagedReplica {
         self.observed.activity = activity;
     }
 
+    /// Returns the problem of its writable layer with which the current attempt has failed.
+    pub(crate) fn fatal_scratch_problem(&self) -> Option<ScratchProblem> {
+        self.observed.filled_scratch_in.filter(|(attempt, _)| *attempt == self.observed.attempt).map(|(_, one)| one)
+    }
+
     pub(crate) fn is_live(&self) -> bool {
         !matches!(self.observed.phase, Phase::Ended(_))
     }
@@ -314,13 +329,16 @@ impl ManagedReplica {
     fn warnings(&self) -> Vec<Reason> {
         let observed = &self.observed;
         let of_check = observed.check_warning.iter().map(|(_, warning)| warning.clone());
-        let state = match observed.filled_scratch_in {
-            _ if self.has_process() && observed.activity.latest().is_scratch_full => Some("is full"),
-            Some(attempt) if attempt + 1 == observed.attempt => Some("was full when it last crashed"),
+        let state = match (observed.activity.latest().scratch_problem, observed.filled_scratch_in) {
+            (Some(problem), _) if self.has_process() => Some(("is full", problem)),
+            (_, Some((attempt, problem))) if attempt + 1 == observed.attempt => {
+                Some(("was full when it last crashed", problem))
+            }
             _ => None,
         };
-        let full =
-            state.map(|state| Reason::new("scratch_full", format!("its writable layer {state}; {SCRATCH_REMEDY}")));
+        let full = state.map(|(state, problem)| {
+            Reason::new("scratch_full", format!("its writable layer {state}; {}", problem.remedy()))
+        });
         of_check.chain(full).chain(self.private_port_warning()).collect()
     }
 

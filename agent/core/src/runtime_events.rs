@@ -9,8 +9,8 @@ use crate::docker::DockerRunSpec;
 use crate::effect::Effect;
 use crate::health::{CheckOutcome, Probe, ProbeTracker, ProbeVerdict};
 use crate::ids::ReplicaId;
-use crate::input::{LaunchFailure, ReplicaSample};
-use crate::replica::{ManagedReplica, Phase, SCRATCH_REMEDY};
+use crate::input::{LaunchFailure, ReplicaSample, ScratchProblem};
+use crate::replica::{ManagedReplica, Phase};
 use crate::report::{ExitStatus, Reason};
 use crate::startup_cpu::StartupCpu;
 use crate::units::{Millis, Timestamp};
@@ -179,6 +179,18 @@ impl AgentCore {
             self.thaw_if_marked(id, &counters);
             self.sampled_in_standby(now, id, &counters);
             self.end_if_stalled(now, id);
+            if counters.scratch_problem == Some(ScratchProblem::LostWrites) {
+                self.end_for_new_mount(now, id);
+            }
+        }
+    }
+
+    /// A restart in place would keep the mount. Only a leader starts the replacement, so nothing is ended without one.
+    fn end_for_new_mount(&mut self, now: Timestamp, id: ReplicaId) {
+        if self.session.is_some() && self.replicas.get(&id).is_some_and(|replica| replica.desired.stop.is_none()) {
+            let text = "its node's disk was full or has failed, so its last writes without `fsync` may be lost; \
+                        the next replica gets all other files";
+            self.end_by_itself(now, id, "lost_writes", text);
         }
     }
 
@@ -203,9 +215,9 @@ impl AgentCore {
         }
     }
 
-    pub(crate) fn failed_with_full_scratch(&mut self, id: ReplicaId, attempt: u32) {
+    pub(crate) fn failed_with_full_scratch(&mut self, id: ReplicaId, attempt: u32, problem: ScratchProblem) {
         if let Some(replica) = self.live_attempt(id, attempt) {
-            replica.observed.filled_scratch_in = Some(attempt);
+            replica.observed.filled_scratch_in = Some((attempt, problem));
         }
     }
 
@@ -226,12 +238,8 @@ impl AgentCore {
         let stopped = self.replicas.get(&id).filter(|r| matches!(r.observed.phase, Phase::Stopping { .. }));
         match stopped.and_then(|replica| replica.observed.failing_check.as_ref()) {
             Some(check) => format!("{check} ({exit})"),
-            None if self
-                .replicas
-                .get(&id)
-                .is_some_and(|r| r.observed.filled_scratch_in == Some(r.observed.attempt)) =>
-            {
-                format!("{exit}, with a full writable layer; {SCRATCH_REMEDY}")
+            None if let Some(problem) = self.replicas.get(&id).and_then(ManagedReplica::fatal_scratch_problem) => {
+                format!("{exit}, with a full writable layer; {}", problem.remedy())
             }
             None => exit.to_string(),
         }
@@ -244,7 +252,7 @@ impl AgentCore {
         // The next attempt inherits a stale lock file or a full layer. However slowly these make it fail, only a new
         // replica helps.
         let observed = &replica.observed;
-        let has_worked = observed.was_ready && observed.filled_scratch_in != Some(observed.attempt);
+        let has_worked = observed.was_ready && replica.fatal_scratch_problem().is_none();
         let was_stable = has_worked && replica.has_process() && now - observed.started_at >= stable_after;
         let crashes = if was_stable { 1 } else { replica.observed.consecutive_crashes + 1 };
         replica.observed.consecutive_crashes = crashes;

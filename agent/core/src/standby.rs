@@ -286,7 +286,7 @@ impl AgentCore {
             Stage::Awake { .. } => self.learn_pages_if_due(now, id),
             Stage::Starting { .. } | Stage::Crashed => self.advance_start(now, id),
             _ if !replica.is_ready() => {
-                self.end_standby(now, id, "unready", "it stopped listening while it was in standby")
+                self.end_by_itself(now, id, "unready", "it stopped listening while it was in standby")
             }
             _ if is_requested => self.ask_for_wake(now, id),
             Stage::SwappingOut | Stage::SwappedOut(_) => {}

@@ -12,7 +12,7 @@ use bellows_types::reason::ROOM;
 use crate::borrowed_cpu::without_cpu;
 use crate::core::AgentCore;
 use crate::ids::ReplicaId;
-use crate::replica::{ManagedReplica, Phase, StopRequest};
+use crate::replica::{ManagedReplica, Phase};
 use crate::report::{ExitStatus, Reason};
 use crate::standby::{Learning, RoomOutlook, Stage};
 use crate::units::{Bytes, Millis, Resources, Timestamp};
@@ -156,7 +156,7 @@ impl AgentCore {
                 }
                 Source::Starting(_) | Source::SwappedOut(_) => {
                     let text = format!("it was in standby, and was evicted to free capacity for waking {id}");
-                    self.end_standby(now, *donor, ROOM, &text);
+                    self.end_by_itself(now, *donor, ROOM, &text);
                 }
             }
         }
@@ -198,12 +198,6 @@ impl AgentCore {
             Some(waited) if waited < LONG_PATIENCE => FEW,
             _ => usize::MAX,
         }
-    }
-
-    pub(crate) fn end_standby(&mut self, now: Timestamp, id: ReplicaId, code: &str, text: &str) {
-        let Some(replica) = self.replicas.get(&id) else { return };
-        let request = StopRequest::at_once(replica.spec.stop_grace, Reason::new(code, text));
-        self.begin_stop(now, id, replica.desired.last_order, request);
     }
 
     /// A program that shuts down reads much of its memory back. So replicas that are swapped out get their stop signals as far as the

@@ -60,6 +60,7 @@ scenario!(unsubscribe_after_an_hour);
 scenario!(health_checks);
 scenario!(like_docker);
 scenario!(like_docker_successor);
+scenario!(lost_writes);
 scenario!(freeze);
 scenario!(frozen_volume);
 scenario!(standby_agent_restart);

@@ -3,7 +3,9 @@
 //! A file in `layers` is called `APP.DIGEST.FIRST.LAST.RANK`, after the fields of [`HeldLayer`]. A replica takes over the
 //! free file of its template that has the highest precedence, or else gets an empty one.
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::{fs, io};
 
@@ -14,6 +16,7 @@ use bellows_types::volume::{HeldLayer, StoredLayer};
 use tempfile::NamedTempFile;
 
 use super::error::failed_to;
+use super::layer_space::LayerCondition;
 use super::transfer::{copy_pieces, send_used_blocks};
 use super::{CallCancellation, StoreState, StreamFormat, UNFINISHED, VolumeError, VolumeStore, stream, sync_folder};
 use crate::replicas::launch::container_limits;
@@ -28,6 +31,7 @@ pub(crate) struct ClaimedLayer {
     pub(crate) image: String,
     /// The replica that had it before, whose mounts may still exist.
     pub(crate) predecessor: Option<ReplicaId>,
+    pub(super) condition: LayerCondition,
 }
 
 /// The layer of a replica that runs without it, because an earlier release has started its container.
@@ -57,7 +61,9 @@ impl VolumeStore {
             fs::rename(&old, &file).map_err(failed_to("rename", &old))?;
         }
         let predecessor = taken.map(|old| old.last);
-        let claimed = ClaimedLayer { app, file, image: own_manifest(spec).to_owned(), predecessor };
+        // A restart in place keeps the mount.
+        let condition = state.layer_users.get(&replica).map(|layer| layer.condition).unwrap_or_default();
+        let claimed = ClaimedLayer { app, file, image: own_manifest(spec).to_owned(), predecessor, condition };
         state.layer_users.insert(replica, claimed.clone());
         drop(state);
 
@@ -167,7 +173,10 @@ impl VolumeStore {
         let file = self.unfinished_layer()?;
         file.as_file().set_len(reader.size()).map_err(failed_to("write", file.path()))?;
         // The file is sparse, so its space is not reserved.
-        let permit = |piece: &[u8]| cancellation.check().and_then(|()| self.require_room(Bytes(piece.len() as u64)));
+        let permit = |piece: &[u8]| match self.room()? >= Bytes(piece.len() as u64) {
+            true => cancellation.check(),
+            false => Err(VolumeError::Refused("its disk has no room for the rest of the files".to_owned())),
+        };
         copy_pieces(&mut *reader, &file, VolumeError::DamagedTransfer, permit)?;
         UnmountedVolume::lock(file.path()).and_then(|layer| layer.check()).map_err(VolumeError::DamagedTransfer)?;
         file.as_file().sync_all().map_err(failed_to("sync", file.path()))?;
@@ -205,6 +214,17 @@ impl VolumeStore {
         let mut names: Vec<_> = entries.iter().filter_map(|entry| parse_name(entry.file_name().to_str()?)).collect();
         names.sort();
         Ok(names)
+    }
+
+    /// See [`bellows_types::volume::VolumeReport::layer_bytes`].
+    pub(super) fn layer_bytes(&self, names: &[HeldLayer]) -> Result<BTreeMap<AppId, Bytes>, VolumeError> {
+        let mut largest = BTreeMap::<AppId, Bytes>::new();
+        for name in names {
+            let path = self.layer_path(*name);
+            let bytes = Bytes(path.metadata().map_err(failed_to("read", &path))?.blocks() * 512);
+            largest.entry(name.layer.app).and_modify(|known| *known = bytes.max(*known)).or_insert(bytes);
+        }
+        Ok(largest)
     }
 
     fn create_layer(&self, path: &std::path::Path, size_bytes: u64) -> Result<(), VolumeError> {

@@ -6,6 +6,7 @@
 //! | `claims` | which replica uses which file, and what is done before a mount |
 //! | `changes` | creates, grows, renames and deletes files |
 //! | `layers` | the writable layers that outlast their replicas |
+//! | `layer_space` | keeps those within the free space of the disk |
 //! | `repairs` | checks of file systems |
 //! | `export`, `transfer` | backups; moves and restores |
 //! | `stream`, `sparse_backup` | their formats |
@@ -20,6 +21,7 @@ mod error;
 mod export;
 mod file_lock;
 mod file_name;
+mod layer_space;
 mod layers;
 mod repairs;
 mod report;
@@ -159,9 +161,13 @@ impl VolumeStore {
     }
 
     fn room(&self) -> Result<Bytes, VolumeError> {
+        Ok(self.free_space()? - Bytes(RESERVE_BYTES))
+    }
+
+    fn free_space(&self) -> Result<Bytes, VolumeError> {
         let existing = self.folder.ancestors().find(|folder| folder.exists()).unwrap_or(&self.folder);
         let disk = rustix::fs::statvfs(existing).map_err(|errno| failed_to("measure", existing)(errno.into()))?;
-        Ok(Bytes((disk.f_bavail * disk.f_frsize).saturating_sub(RESERVE_BYTES)))
+        Ok(Bytes(disk.f_bavail * disk.f_frsize))
     }
 
     fn require_room(&self, needed: Bytes) -> Result<(), VolumeError> {

@@ -92,13 +92,11 @@ impl VolumeStore {
 
     /// Replaces the report if it differs noticeably. The mutex keeps reports in order.
     pub(super) fn publish(&self, state: &mut StoreState) {
+        // Empty lists would tell the leader that the data is gone.
         let report = self.current_report(state).unwrap_or_else(|error| VolumeReport {
-            // An empty list would tell the leader that the data is gone.
-            files: self.report.borrow().files.clone(),
-            layers: self.report.borrow().layers.clone(),
-            unstored: self.report.borrow().unstored.clone(),
             room: Bytes(0),
             problem: Some(error_chain(&error)),
+            ..self.report.borrow().clone()
         });
         self.report.send_if_modified(|published| {
             let differs = differs_noticeably(published, &report);
@@ -114,9 +112,11 @@ impl VolumeStore {
         state.measurements.retain(|inode, _| inodes.contains(inode));
         state.mount_failures.retain(|inode, _| inodes.contains(inode));
         state.failed_repairs.retain(|inode, _| inodes.contains(inode));
+        let layers = self.stored_layers()?;
         Ok(VolumeReport {
             files,
-            layers: self.stored_layers()?,
+            layer_bytes: self.layer_bytes(&layers)?,
+            layers,
             unstored: state.unused_layers.iter().filter(|(_, layer)| !layer.is_current).map(|(id, _)| *id).collect(),
             room: self.room()?,
             problem: volume::missing_requirement(),
@@ -166,10 +166,15 @@ fn differs_noticeably(old: &VolumeReport, new: &VolumeReport) -> bool {
     old.problem != new.problem
         || old.layers != new.layers
         || old.unstored != new.unstored
-        || old.room.0.abs_diff(new.room.0) > NOTICEABLE_ROOM.max(new.room.0 / NOTICEABLE_PARTS)
+        || old.layer_bytes.values().zip(new.layer_bytes.values()).any(|(old, new)| space_differs(*old, *new))
+        || space_differs(old.room, new.room)
         || (old.room.0 == 0) != (new.room.0 == 0)
         || old.files.len() != new.files.len()
         || old.files.iter().zip(&new.files).any(|(old, new)| file_differs(old, new))
+}
+
+fn space_differs(old: Bytes, new: Bytes) -> bool {
+    old.0.abs_diff(new.0) > NOTICEABLE_ROOM.max(new.0 / NOTICEABLE_PARTS)
 }
 
 fn file_differs(old: &HeldVolume, new: &HeldVolume) -> bool {

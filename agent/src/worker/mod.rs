@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
-use bellows_agent_core::input::{LaunchFailure, ReplicaSample, UsageCounters, WorkerSample};
+use bellows_agent_core::input::{LaunchFailure, ReplicaSample, ScratchProblem, UsageCounters, WorkerSample};
 use bellows_agent_core::{AppId, Bytes, ExitStatus, Input, Millis, ReplicaId};
 use bellows_proto::types::AppSpec;
 use bellows_runtime::ContainerId;
@@ -224,7 +224,9 @@ impl Worker {
         }
         self.attempts.exited(replica, attempt);
         match self.containers.layer_usage_at_exit(&id) {
-            Ok(Some(layer)) if layer.is_full() => self.send_input(Input::FailedWithFullScratch { replica, attempt }),
+            Ok(Some(layer)) if let Some(problem) = self.mounts.volumes.scratch_problem(replica, layer.is_full()) => {
+                self.send_input(Input::FailedWithFullScratch { replica, attempt, problem })
+            }
             other => log_failure("read the last usage of", &id, other.map(drop)),
         }
         self.send_input(Input::Exited { replica, attempt, exit });
@@ -250,7 +252,8 @@ impl Worker {
         let counters = match self.containers.usage(&id) {
             // The layer cannot be measured only while the container exits, and `reap` covers that.
             Ok(usage) => {
-                Some(usage_counters(usage, self.containers.layer_usage(&id).is_ok_and(|layer| layer.is_full())))
+                let is_full = self.containers.layer_usage(&id).is_ok_and(|layer| layer.is_full());
+                Some(usage_counters(usage, self.mounts.volumes.scratch_problem(replica, is_full)))
             }
             Err(error) => {
                 tracing::debug!(container = %id, error = error_chain(&error), "cannot read the usage of a container");
@@ -275,7 +278,7 @@ impl Worker {
     }
 }
 
-fn usage_counters(usage: handle::Usage, is_scratch_full: bool) -> UsageCounters {
+fn usage_counters(usage: handle::Usage, scratch_problem: Option<ScratchProblem>) -> UsageCounters {
     UsageCounters {
         cpu_us: usage.cpu_us,
         memory: Bytes(usage.memory_bytes),
@@ -286,7 +289,7 @@ fn usage_counters(usage: handle::Usage, is_scratch_full: bool) -> UsageCounters 
         throttled_us: usage.throttled_us,
         busy_mark: usage.busy_mark,
         oom_kills: usage.oom_kills,
-        is_scratch_full,
+        scratch_problem,
         frozen: usage.frozen,
         compressed: Bytes(usage.compressed_bytes),
         cache: Bytes(usage.anonymous_bytes.map_or(0, |needed| usage.memory_bytes.saturating_sub(needed))),

@@ -7,6 +7,8 @@
 //!                            created ──▲  ▲─────activate, under a new generation──┘
 //! ```
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AppId, ReplicaId, SpecDigest, VolumeGeneration, VolumeId};
@@ -85,6 +87,9 @@ pub struct VolumeReport {
     /// Replicas that an earlier release has started. Their stored layers get their files when they have stopped.
     #[serde(default)]
     pub unstored: Vec<ReplicaId>,
+    /// The disk space of each app's largest file in `layers`.
+    #[serde(default)]
+    pub layer_bytes: BTreeMap<AppId, Bytes>,
 }
 
 /// The writable layers that a node keeps for one template of a service that follows Docker.
@@ -294,6 +299,7 @@ mod wire {
                 problem: report.problem.clone().unwrap_or_default(),
                 layers: report.layers.iter().copied().map(Into::into).collect(),
                 unstored: report.unstored.iter().copied().map(Into::into).collect(),
+                layer_bytes: report.layer_bytes.iter().map(|(app, bytes)| (app.0, bytes.0)).collect(),
             }
         }
     }
@@ -305,7 +311,9 @@ mod wire {
             let files = convert_all("files", report.files)?;
             let layers = convert_all("layers", report.layers)?;
             let unstored = convert_all("unstored", report.unstored)?;
-            Ok(Self { files, room: Bytes(report.room_bytes), problem: problem(report.problem), layers, unstored })
+            let layer_bytes = report.layer_bytes.into_iter().map(|(app, bytes)| (AppId(app), Bytes(bytes))).collect();
+            let room = Bytes(report.room_bytes);
+            Ok(Self { files, room, problem: problem(report.problem), layers, unstored, layer_bytes })
         }
     }
 

@@ -5,7 +5,7 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -56,6 +56,11 @@ impl LoopDevice {
     /// Reads through the cache of the mounted file system, which is newer than the file.
     pub fn content(&self) -> &File {
         &self.device
+    }
+
+    /// Returns the folder in which ext4 has its settings and counters for this device, while it is mounted.
+    pub fn ext4_settings(&self) -> PathBuf {
+        Path::new("/sys/fs/ext4").join(self.path.trim_start_matches("/dev/"))
     }
 
     /// udev probes a device each time that it is closed after being open for writing.

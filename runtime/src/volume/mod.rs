@@ -10,12 +10,14 @@
 //! | `hidden_files` | finds out whether a volume would hide files of a new image |
 //! | `source_files` | writes the changes of a source folder into a volume |
 //! | `temporary`, `stored_layer` | make the file system of a writable layer on disk |
+//! | `layer_space` | keeps a stored layer within the free space of the disk |
 //! | `stopped_root` | saves the files of a container that has ended |
 //! | `health` | measures a volume |
 
 mod fill;
 mod health;
 mod hidden_files;
+mod layer_space;
 mod offline;
 mod populate;
 mod programs;
@@ -39,6 +41,7 @@ use rustix::io::Errno;
 use rustix::mount::MountAttrFlags;
 
 pub use self::health::{FileSystemUsage, VolumeHealth, inspect};
+pub use self::layer_space::MountedLayer;
 pub use self::offline::{UnmountedVolume, format};
 pub use self::programs::missing_requirement;
 pub use self::source_files::{SourceFolder, owner_in_image};
@@ -81,9 +84,9 @@ impl OpenVolume {
             [FsOption::Text("source", &device.path), FsOption::Flag("noinit_itable"), FsOption::Flag("nodiscard")];
         let mount = create_detached("ext4", &options, MountAttrFlags::empty())?;
         let root = rustix::fs::openat(&mount, ".", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-        let setting = format!("/sys/fs/ext4/{}/extent_max_zeroout_kb", device.path.trim_start_matches("/dev/"));
+        let setting = device.ext4_settings().join("extent_max_zeroout_kb");
         if let Err(error) = fs::write(&setting, "0") {
-            tracing::debug!(setting, %error, "ext4 may zero small ranges of a volume; they are allocated again later");
+            tracing::debug!(?setting, %error, "ext4 may zero small ranges of a volume; they are allocated again later");
         }
         Ok(Self { root, mount, device, path: path.to_owned() })
     }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -28,7 +29,7 @@ pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
 
 /// Btrfs uses allocated space only for the first write of a block, and needs new space for each later one. The flag that changes this
 /// works only on an empty file.
-fn overwrite_in_place(file: &File) -> io::Result<()> {
+pub(super) fn overwrite_in_place(file: &File) -> io::Result<()> {
     if fstatfs(file)?.f_type as u32 != BTRFS_SUPER_MAGIC {
         return Ok(());
     }
@@ -43,6 +44,14 @@ pub fn reserve(path: &Path) -> io::Result<()> {
         Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
         // XFS wants room for the whole range, even if it is allocated.
         Err(Errno::NOSPC) if !has_holes(path)? => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// As [`reserve`], for a part of a file. On a full disk it leaves the holes.
+pub(super) fn reserve_if_possible(file: &File, part: Range<u64>) -> io::Result<()> {
+    match fallocate(file, FallocateFlags::KEEP_SIZE, part.start, part.end - part.start) {
+        Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSPC) => Ok(()),
         Err(errno) => Err(errno.into()),
     }
 }

@@ -12,7 +12,9 @@ use std::path::Path;
 use rustix::mount::MountAttrFlags;
 
 use super::populate::path_of;
+use super::superblock::Superblock;
 use super::temporary::write_empty;
+use super::{UnmountedVolume, space};
 use crate::kernel::loop_device::LoopDevice;
 use crate::kernel::mount::{self, FsOption, MountAttributes, create_detached};
 use crate::kernel::namespace;
@@ -25,6 +27,7 @@ const MOUNT_FLAGS: [&str; 3] = ["discard", "noinit_itable", "no_prefetch_block_b
 
 /// Turns an empty file into a layer without files. It takes only the disk space that is used.
 pub fn format_layer(file: &File, size_bytes: u64) -> io::Result<()> {
+    space::overwrite_in_place(file)?;
     write_empty(file, size_bytes, true)?;
     file.sync_all()
 }
@@ -33,11 +36,7 @@ pub fn format_layer(file: &File, size_bytes: u64) -> io::Result<()> {
 ///
 /// The launch writes those as the host's root, so it must not meet a link that an earlier container has put there.
 pub(crate) fn mount_layer(file: &Path, first_id: u32) -> io::Result<OwnedFd> {
-    let device = LoopDevice::of(file)?;
-    let mut options = vec![FsOption::Text("source", &device.path)];
-    options.extend(MOUNT_FLAGS.map(FsOption::Flag));
-    let layer =
-        create_detached("ext4", &options, MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID)?;
+    let layer = mount_device(&sound_device(file)?)?;
     shift_owners(&layer, first_id)?;
 
     let upper = path_of(&layer).join("upper");
@@ -49,6 +48,28 @@ pub(crate) fn mount_layer(file: &Path, first_id: u32) -> io::Result<OwnedFd> {
         remove(&etc)?;
     }
     Ok(layer)
+}
+
+/// Repairs a layer that has errors, and reserves its journal: ext4 refuses all changes after it could not write there.
+fn sound_device(file: &Path) -> io::Result<LoopDevice> {
+    let device = LoopDevice::of(file)?;
+    let (superblock, opened) = (Superblock::read(device.content())?, File::options().write(true).open(file)?);
+    superblock.journal().try_for_each(|part| space::reserve_if_possible(&opened, part))?;
+    if !superblock.has_errors() {
+        return Ok(device);
+    }
+    drop(device);
+    UnmountedVolume::lock(file)?.repair().map_err(|error| {
+        let remedy = format!("run `flock {0} e2fsck -f {0}` on its node", file.display());
+        io::Error::new(error.kind(), format!("its files are damaged ({error}); {remedy}"))
+    })?;
+    LoopDevice::of(file)
+}
+
+pub(super) fn mount_device(device: &LoopDevice) -> io::Result<OwnedFd> {
+    let mut options = vec![FsOption::Text("source", &device.path)];
+    options.extend(MOUNT_FLAGS.map(FsOption::Flag));
+    create_detached("ext4", &options, MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID)
 }
 
 /// Makes a detached mount show the ids of a slot. The host's root gets the next id, because it creates files too.

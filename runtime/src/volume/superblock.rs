@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use super::health::FileSystemUsage;
@@ -9,6 +10,7 @@ use crate::kernel::loop_device::BLOCK_BYTES;
 
 const OFFSET: u64 = 1024;
 const MAGIC: u64 = 0xef53;
+const JOURNAL_EXTENTS: usize = 0x10c;
 const STATE_ERRORS: u64 = 0x2;
 const COMPAT_SPARSE_SUPER2: u64 = 0x200;
 const INCOMPAT_RECOVER: u64 = 0x4;
@@ -82,14 +84,33 @@ impl Superblock {
 
     /// Returns what `statfs` would. While the file system is mounted, these numbers are outdated.
     pub(super) fn usage(&self) -> FileSystemUsage {
-        let (free, overhead, free_inodes) = (self.wide_field(0xc, 0x158), self.field(0x248, 4), self.field(0x10, 4));
-        let kept_by_kernel = (self.blocks() / 50).min(4096);
+        let (free, free_inodes) = (self.wide_field(0xc, 0x158), self.field(0x10, 4));
         FileSystemUsage {
-            used_bytes: self.blocks().saturating_sub(free.saturating_add(overhead)).saturating_mul(BLOCK),
-            available_bytes: free.saturating_sub(kept_by_kernel).saturating_mul(BLOCK),
+            used_bytes: self.data_blocks().saturating_sub(free).saturating_mul(BLOCK),
+            available_bytes: free.saturating_sub(self.kept_by_kernel()).saturating_mul(BLOCK),
             used_inodes: self.field(0x0, 4).saturating_sub(free_inodes),
             available_inodes: free_inodes,
         }
+    }
+
+    /// Returns the blocks that the journal and the fixed tables leave.
+    pub(super) fn data_blocks(&self) -> u64 {
+        self.blocks().saturating_sub(self.field(0x248, 4))
+    }
+
+    /// Returns the default of `reserved_clusters`.
+    pub(super) fn kept_by_kernel(&self) -> u64 {
+        (self.blocks() / 50).min(4096)
+    }
+
+    /// Returns the byte ranges of the journal, from the copy of its extents. Empty if it has more than four.
+    pub(super) fn journal(&self) -> impl Iterator<Item = Range<u64>> {
+        let (count, depth) = (self.field(JOURNAL_EXTENTS + 2, 2), self.field(JOURNAL_EXTENTS + 6, 2));
+        (1..=if depth == 0 { count.min(4) as usize } else { 0 }).map(|index| {
+            let extent = JOURNAL_EXTENTS + 12 * index;
+            let first = self.field(extent + 6, 2) << 32 | self.field(extent + 8, 4);
+            first * BLOCK..(first + self.field(extent + 4, 2)) * BLOCK
+        })
     }
 
     /// Returns whether the methods below describe this file system. They do with the defaults of mkfs.ext4.

@@ -73,7 +73,11 @@ impl FileSystemTemplate {
         let block = BLOCK_BYTES.to_string();
         let sparse = "nodiscard,lazy_itable_init=1,lazy_journal_init=1,num_backup_sb=0";
         let features = if has_journal { format!("{FEATURES},has_journal") } else { FEATURES.to_owned() };
-        let arguments = ["-qF", "-m0", "-b", &block, "-I256", "-i8192", "-O", &features, "-E", sparse];
+        let mut arguments = vec!["-qF", "-m0", "-b", &block, "-I256", "-i8192", "-O", &features, "-E", sparse];
+        // The journal's space is reserved. From this size on, the default is larger.
+        if has_journal && size_bytes >= 1 << 30 {
+            arguments.extend(["-J", "size=16"]);
+        }
         programs::run("mkfs.ext4", &arguments, &path_of(&file)?, &file)?.require_success("mkfs.ext4")?;
         let mut parts = Vec::new();
         let mut end = 0;

@@ -5,7 +5,7 @@ mod show;
 
 use std::fmt::Write;
 
-use bellows_agent_core::input::{LaunchFailure, StartHeadroom, SwapOutResult};
+use bellows_agent_core::input::{LaunchFailure, ScratchProblem, StartHeadroom, SwapOutResult};
 use bellows_agent_core::{
     AgentCore, AgentCoreConfig, Bytes, CheckOutcome, Effect, Input, NodeUsage, Record, ReplicaId, Timestamp,
 };
@@ -83,7 +83,9 @@ impl Runner {
                 Input::LaunchFailed { replica: replica(1), attempt: number(2), failure }
             }
             "exited" => Input::Exited { replica: replica(1), attempt: number(2), exit: exit(words[3]) },
-            "layer-full" => Input::FailedWithFullScratch { replica: replica(1), attempt: number(2) },
+            "layer-full" => {
+                Input::FailedWithFullScratch { replica: replica(1), attempt: number(2), problem: ScratchProblem::Full }
+            }
             "listening" => Input::Listening { replica: replica(1), attempt: number(2), listening: words[3] == "yes" },
             "listeners" => Input::ListenersChanged {
                 replica: replica(1),

@@ -3,7 +3,7 @@
 use bellows_agent_core::docker::{DockerRunSpec, ListeningPorts};
 use bellows_agent_core::health::StartPeriod;
 use bellows_agent_core::input::{FoundAttempt, FoundState, ReplicaSample, UsageCounters};
-use bellows_agent_core::input::{MemoryTerms, SingleRun};
+use bellows_agent_core::input::{MemoryTerms, ScratchProblem, SingleRun};
 use bellows_agent_core::traffic::Demand;
 use bellows_agent_core::{
     Allowance, AppId, Bytes, Check, CpuMilli, DisconnectPolicy, ExitStatus, Fence, Health, Input, Millis, Order,
@@ -75,7 +75,7 @@ pub fn worker_sample(words: &[&str]) -> bellows_agent_core::input::WorkerSample 
     }
 }
 
-/// `cpu_us=N connections=N mib=N cache=N kills=N frozen mark`, or `unreadable`.
+/// `cpu_us=N connections=N mib=N cache=N kills=N frozen disk-full lost-writes mark`, or `unreadable`.
 pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample {
     let mut counters = UsageCounters { memory: Bytes(10), processes: 2, ..UsageCounters::default() };
     for word in words {
@@ -86,6 +86,8 @@ pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample
             Some(("cache", value)) => counters.cache = Bytes(value.parse::<u64>().expect("a number") << 20),
             Some(("kills", value)) => counters.oom_kills = value.parse().expect("a number"),
             None if *word == "frozen" => counters.frozen = true,
+            None if *word == "disk-full" => counters.scratch_problem = Some(ScratchProblem::DiskFull),
+            None if *word == "lost-writes" => counters.scratch_problem = Some(ScratchProblem::LostWrites),
             _ => counters.busy_mark = *word == "mark",
         }
     }

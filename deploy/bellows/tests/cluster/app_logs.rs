@@ -5,6 +5,7 @@ use std::process::{ChildStdout, Command};
 
 use super::support::cli::{BELLOWS, BackgroundProcess, Cli, text};
 use super::support::cluster_processes::ClusterProcesses;
+use super::support::small_disk::SmallDisk;
 use super::support::{http, machine};
 use super::*;
 
@@ -234,21 +235,18 @@ fn a_terminal_gets_control_characters_as_text_and_a_pipe_gets_the_bytes() {
 #[test]
 fn output_that_a_full_disk_has_lost_is_reported() {
     machine(&["busybox"]);
-    let disk = SmallDisk::mount();
+    let disk = SmallDisk::mount(64);
     let cluster = ClusterProcesses::start_changed(BELLOWS.as_ref(), 1, |arguments| {
-        bellows_local::loopback::set_flag(arguments, "--state", disk.0.path());
+        bellows_local::loopback::set_flag(arguments, "--state", disk.path());
     });
     let cli = &cluster.cli;
     load_busybox(cli);
     cli.apply(&talker("web", ""), &["--wait"]);
     until_logged(cli, "web", &ids(cli, "web")[0]);
-    let filler = disk.0.path().join("filler");
-    let mut file = fs::File::create(&filler).expect("writable");
-    std::io::copy(&mut std::io::repeat(0), &mut file).expect_err("the disk is small");
+    disk.fill();
     // It ends when the init has taken all but what two pipes hold.
     assert!(cli.exec("web", &["sh", "-c", "dd if=/dev/zero bs=4k count=100 >/in"]).status.success());
-    drop(file);
-    fs::remove_file(filler).expect("it is there");
+    disk.free();
     for flags in [&[][..], &["--grep", "nothing matches"]] {
         eventually(|| {
             let warnings = text(&cli.run(&[&["logs", "web"], flags].concat()).stderr);
@@ -257,24 +255,6 @@ fn output_that_a_full_disk_has_lost_is_reported() {
     }
     cli.json(&["rm", "web", "--wait"]);
     cluster.end();
-}
-
-/// Unmounted when dropped.
-struct SmallDisk(tempfile::TempDir);
-
-impl SmallDisk {
-    fn mount() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let flags = nix::mount::MsFlags::empty();
-        nix::mount::mount(Some("tmpfs"), folder.path(), Some("tmpfs"), flags, Some("size=64m")).expect("root may");
-        Self(folder)
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        nix::mount::umount2(self.0.path(), nix::mount::MntFlags::MNT_DETACH).expect("it is mounted");
-    }
 }
 
 #[test]

@@ -45,7 +45,7 @@ impl SimulatedDisk {
             room: self.room(),
             problem: None,
             layers: BTreeSet::from_iter(self.layers.iter().map(|file| file.name)).into_iter().collect(),
-            unstored: Vec::new(),
+            ..VolumeReport::default()
         }
     }
 

@@ -4,6 +4,7 @@
 
 mod case;
 mod data;
+mod full_disk;
 
 use std::process::{Child, Command, Stdio};
 

@@ -11,6 +11,7 @@ pub mod local_cluster;
 pub mod machine_state;
 pub mod registry;
 pub mod replica_processes;
+pub mod small_disk;
 
 use bellows_testkit::{isolation, needs};
 
