@@ -19,8 +19,9 @@ pub fn choose(
     let app = view.state.apps.get(&request.app);
     let clean = app.is_none_or(|app| request.backoff(app).is_clean());
     let by_node = request.spread.as_ref().is_some_and(|spread| spread.by_node);
-    let keys_are_final =
-        class.is_own() && clean && !by_node && request.delayed_wakes.is_empty() && request.unused_memory.is_none();
+    let has_own_filter =
+        !request.delayed_wakes.is_empty() || request.unused_memory.is_some() || request.files_to_move.is_some();
+    let keys_are_final = class.is_own() && clean && !by_node && !has_own_filter;
     let mut top = TopCandidates { view, request, class, app, skew: 0, keys_are_final, best: None, second: None };
     top.search_zones(class);
     let for_image = top.prefer_node_with_image();
@@ -169,6 +170,9 @@ impl TopCandidates<'_> {
         if let Some(filter) = request.unused_memory
             && !filter.fits(view, node, request.spec)
         {
+            return None;
+        }
+        if request.lacks_room_for_files(view, node) {
             return None;
         }
         let Some(app) = self.app else {

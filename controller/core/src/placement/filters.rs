@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::layers::{bytes_to_move, has_room_for_files};
 use super::measured::{UnusedMemoryFilter, delayed_wakes};
 use super::spread::SpreadState;
 use crate::capacity::ledger::available_to;
@@ -14,6 +15,7 @@ use crate::state::classes::EquivalenceClass;
 use crate::state::node::Liveness;
 use crate::state::rejections::{Filter, NODE_WITH_FILES};
 use crate::state::replica::Replica;
+use bellows_types::Bytes;
 use bellows_types::app::{AppSpec, Constraint};
 use bellows_types::units::Resources;
 
@@ -30,6 +32,8 @@ pub struct PlacementRequest<'a> {
     pub unused_memory: Option<UnusedMemoryFilter>,
     /// See [`delayed_wakes`].
     pub delayed_wakes: BTreeMap<NodeId, Resources>,
+    /// The disk space of the stored layer that would have to move to the chosen node.
+    pub files_to_move: Option<Bytes>,
 }
 
 impl<'s> PlacementRequest<'s> {
@@ -41,7 +45,12 @@ impl<'s> PlacementRequest<'s> {
         trial: bool,
     ) -> Self {
         let delayed_wakes = if trial { BTreeMap::new() } else { delayed_wakes(view, app, spec) };
-        Self { app, spec, spread, trial, is_memory_measured: false, unused_memory: None, delayed_wakes }
+        let files_to_move = spec.template.like_docker.as_ref().and_then(|_| bytes_to_move(view, app, trial));
+        Self { app, spec, spread, trial, is_memory_measured: false, unused_memory: None, delayed_wakes, files_to_move }
+    }
+
+    pub fn lacks_room_for_files(&self, view: &ClusterView<'_>, node: NodeId) -> bool {
+        self.files_to_move.is_some_and(|bytes| !has_room_for_files(view, node, self.app, bytes))
     }
 
     /// Crashes of a trial do not speak against a node for the revision that works, and the reverse.
@@ -133,6 +142,9 @@ fn rejection_by_app(
     request: &PlacementRequest<'_>,
     class: &EquivalenceClass,
 ) -> Option<Filter> {
+    if request.lacks_room_for_files(view, node) {
+        return Some(Filter::NoRoomForFiles);
+    }
     if has_reached_max_per_node(view, request.app, node, request.spec) {
         return Some(Filter::MaxPerNode);
     }

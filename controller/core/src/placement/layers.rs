@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 
 use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::volume::{HeldLayer, StoredLayer};
-use bellows_types::{AppId, AppSpec, NodeId};
+use bellows_types::{AppId, AppSpec, Bytes, NodeId};
 
 use super::filters::out_of_service;
 use crate::context::ClusterView;
 use crate::model::{App, Revision};
 use crate::state::rejections::{Filter, NODE_WITH_FILES};
 use crate::state::replica::Replica;
+use crate::state::volumes::{LayerMove, LayerMoveStage};
 
 /// Restricts a placement to the node that has the files of the app's only replica.
 pub fn with_files<'s>(
@@ -64,6 +65,23 @@ pub fn node_of_layer(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Opti
     let rank =
         |&(file, node): &(HeldLayer, NodeId)| (file.precedence(), Some(node) == user, is_usable(view, node, spec));
     files.max_by_key(rank).map(|(_, node)| node).or(user)
+}
+
+/// Returns the size of the files that the next replica gets, if it cannot run on their node.
+pub fn bytes_to_move(view: &ClusterView<'_>, app: AppId, is_trial: bool) -> Option<Bytes> {
+    let spec = &view.model.apps.get(&app)?.revision_to_start(is_trial).spec;
+    let source = node_of_layer(view, app, spec).filter(|node| !is_usable(view, *node, spec))?;
+    view.state.volumes.disk(source)?.layer_bytes.get(&app).copied()
+}
+
+/// Counts the files of other services that are on their way to the node.
+pub fn has_room_for_files(view: &ClusterView<'_>, node: NodeId, app: AppId, bytes: Bytes) -> bool {
+    let volumes = &view.state.volumes;
+    let arrives =
+        |one: &&LayerMove| one.to == node && one.layer.app != app && !matches!(one.stage, LayerMoveStage::Ended { .. });
+    let size = |one: &LayerMove| volumes.disk(one.from)?.layer_bytes.get(&one.layer.app).copied();
+    let needed = volumes.layer_moves.values().filter(arrives).filter_map(size).fold(bytes, |sum, size| sum + size);
+    volumes.disk(node).is_none_or(|disk| disk.room >= needed)
 }
 
 /// Returns the layer's file with the highest precedence on these nodes.

@@ -107,7 +107,9 @@ impl Rejections {
             .iter()
             .map(|(filter, rejected)| format!("{} {}", rejected.count, rejected.cause(*filter, spec)))
             .collect();
-        let main_cause = self.0.iter().max_by_key(|(filter, rejected)| (**filter == Filter::DiskFull, rejected.count));
+        let main_cause = self.0.iter().max_by_key(|(filter, rejected)| {
+            (matches!(filter, Filter::DiskFull | Filter::NoRoomForFiles), rejected.count)
+        });
         let remedy = main_cause.map_or("", |(filter, rejected)| short_remedy(*filter, rejected.is_memory_measured));
         let is_full = [Filter::Cpu, Filter::Memory].iter().any(|filter| self.0.contains_key(filter));
         let remedy = match is_full && !spec.volumes().is_empty() {
@@ -158,6 +160,7 @@ impl RejectedNodes {
             }
             Filter::OutdatedAgent => "with an outdated agent".to_owned(),
             Filter::DiskFull => "with a full disk".to_owned(),
+            Filter::NoRoomForFiles => "with too little disk space for the service's files".to_owned(),
             Filter::Cordoned => "cordoned".to_owned(),
             Filter::Draining => "draining".to_owned(),
             Filter::NotUp => "not connected".to_owned(),
@@ -195,7 +198,9 @@ impl RejectedNodes {
                 Architecture::list(spec.template.main.image_manifests.architectures())
             ),
             Filter::OutdatedAgent => format!("upgrade the agent of {first}{others}"),
-            Filter::DiskFull => format!("free space on the disk of the agent's state folder on {first}{others}"),
+            Filter::DiskFull | Filter::NoRoomForFiles => {
+                format!("free space on the disk of the agent's state folder on {first}{others}")
+            }
             Filter::Cordoned => format!("run `bellows uncordon {first}`{others}"),
             Filter::Draining => format!("run `bellows uncordon {first}` to cancel the drain{others}"),
             Filter::NotUp => {
@@ -273,7 +278,7 @@ fn short_remedy(filter: Filter, is_memory_measured: bool) -> &'static str {
         Filter::NoVolume => "Check the node that `bellows volume ls` shows",
         Filter::Architecture(_) => "Provide the image for that architecture too, or add a node of the image's",
         Filter::OutdatedAgent => "Upgrade the agents",
-        Filter::DiskFull => "Free disk space there, for example with `bellows image prune`",
+        Filter::DiskFull | Filter::NoRoomForFiles => "Free disk space there, for example with `bellows image prune`",
         Filter::Cordoned | Filter::Draining => "Run `bellows uncordon NODE`",
         Filter::NotUp => "Check the servers that `bellows nodes` shows as not connected",
         Filter::Constraint(_) => "Add a node with that label, or change the constraint",

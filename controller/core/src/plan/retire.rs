@@ -70,7 +70,11 @@ fn retirement_reason(view: &ClusterView<'_>, slot: ReplicaSlot, current: bool) -
         return (RetirementCause::Surplus, Reason::new(SCALE_DOWN, text));
     }
     if drain_deadline(view, replica.node).is_some() {
-        let state = if replica.was_never_ready() { "it was never ready" } else { "its replacement is ready" };
+        let state = match replica.was_never_ready() {
+            _ if view.state.volumes.layer_moves.contains_key(&app) => "it stops so that its files can move",
+            true => "it was never ready",
+            false => "its replacement is ready",
+        };
         let text = format!("node {} is being drained; {state}", view.node_name(replica.node));
         return (RetirementCause::Drained, Reason::new("drained", text));
     }

@@ -141,7 +141,11 @@ pub fn drain_progress(view: &ClusterView<'_>, node: NodeId, status: &NodeStatus)
     let waiting = replicas().count().saturating_sub(orphans + stopping + staying);
     let rest = match (replicas().count(), deadline > view.now) {
         (all, _) if all == staying && !services_to_move(view, node).is_empty() => {
-            return Some("draining: the files of services are being copied to other nodes".to_owned());
+            let is_copying = view.state.volumes.layer_moves.values().any(|one| one.from == node);
+            return Some(match is_copying {
+                true => "draining: the files of services are being copied to other nodes".to_owned(),
+                false => "draining: the files of services wait for a node with room for them".to_owned(),
+            });
         }
         (0, _) => return Some("drained: no replicas are left".to_owned()),
         (all, _) if all == staying && stopping > 0 => {

@@ -28,6 +28,8 @@ pub enum Filter {
     /// Index of the constraint that its labels do not meet.
     Constraint(usize),
     DiskFull,
+    /// The service has to take its stored layer along, and that does not fit.
+    NoRoomForFiles,
     /// A standby replica of the app waits there for room to wake.
     DelayedWake,
     Cpu,

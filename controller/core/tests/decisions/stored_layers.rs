@@ -10,7 +10,7 @@ use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::feature_level::LATEST;
 use bellows_types::report::ShutdownProgress;
 use bellows_types::volume::{HeldLayer, StoredLayer};
-use bellows_types::{AppSpec, Millis, NodeId};
+use bellows_types::{AppSpec, Bytes, Millis, NodeId};
 
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, resources};
@@ -385,4 +385,27 @@ fn the_files_stay_until_another_template_works_or_the_app_is_removed() {
         deploy(&mut cluster, request);
         assert!(is_deleted(&cluster));
     }
+}
+
+#[test]
+fn a_drain_stops_no_service_until_another_node_has_room_for_its_files() {
+    let (mut cluster, home) = cluster();
+    let (blog, other) = (cluster.app("blog"), *cluster.agents.keys().find(|node| **node != home).expect("two joined"));
+    let set_disk = |cluster: &mut TestCluster, node, room_mib: u64, layer_bytes| {
+        let agent = cluster.agents.get_mut(&node).expect("it joined");
+        (agent.facts.volumes.room, agent.facts.volumes.layer_bytes) = (Bytes(room_mib << 20), layer_bytes);
+        let (session, report) = (agent.session.expect("it is connected"), agent.facts.volumes.clone());
+        cluster.step(Input::Volumes { node, session, report });
+        cluster.run(A_WHILE);
+    };
+    set_disk(&mut cluster, home, 1_000, [(blog, Bytes(60 << 20))].into());
+    set_disk(&mut cluster, other, 59, [].into());
+    drain(&mut cluster, home);
+    assert_eq!((nodes(&cluster), cluster.tasks.len()), (vec![home], 0));
+    let is_explained = |event: &bellows_core::effect::Event| event.reason.text.contains("too little disk space");
+    assert!(cluster.events.iter().any(is_explained), "{:#?}", cluster.events);
+
+    set_disk(&mut cluster, other, 61, [].into());
+    assert_eq!(end_copy(&mut cluster, TaskResult::Done), other);
+    assert_eq!(nodes(&cluster), [other]);
 }
