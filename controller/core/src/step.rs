@@ -301,7 +301,9 @@ fn carry_out(ctx: &mut LeaderContext<'_>, token: Token, by: &str, key: String, a
             Outcome::Done
         }
         AdmittedAction::NoteFolders(app, folders) => {
-            ctx.state.apps.entry(app).or_default().image_folders = folders;
+            let status = ctx.state.apps.entry(app).or_default();
+            status.image_folders = folders;
+            status.is_on_new_servers |= ctx.model.nodes.is_empty();
             Outcome::Done
         }
         AdmittedAction::ChangeLayer(task) => {

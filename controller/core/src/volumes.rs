@@ -151,7 +151,10 @@ impl<'a> ClusterView<'a> {
             let split = home.map(|home| self.split_message(&key, record.node, home));
             self.data_obstacle(&key, record).or(split).or_else(|| self.writer_obstacle(app, spec, &key, record.node))
         };
-        volume_keys(spec).find_map(obstacle).or_else(|| self.forgotten_volume(spec))
+        volume_keys(spec)
+            .find_map(obstacle)
+            .or_else(|| self.forgotten_volume(spec))
+            .or_else(|| self.awaited_image_volume(app))
     }
 
     /// A restored spec may be older than the volume that has got the files of its image's `VOLUME`.

@@ -33,28 +33,35 @@ pub(crate) async fn complete_stored_apps(services: Services) {
     let mut last_pass: Option<(Instant, bool)> = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let is_upgraded = services.peers.group().stores_new_data();
-        let is_due = last_pass.is_none_or(|(at, was)| was != is_upgraded || at.elapsed() >= RETRY_INTERVAL);
-        if !services.driver.leads() || !is_due {
+        if !services.driver.leads() {
             continue;
         }
-        // It fails if this controller has just lost its leadership.
+        // These fail if this controller has just lost its leadership.
+        let Ok(Some(may_complete)) = services.driver.read(may_complete).await else { continue };
+        if last_pass.is_some_and(|(at, did)| did == may_complete && at.elapsed() < RETRY_INTERVAL) {
+            continue;
+        }
         let Ok(stored) = services.driver.read(stored_services).await else { continue };
         folders.retain(|_, read: &mut Option<Vec<String>>| read.is_some());
         for app in stored.iter().filter(|app| !complete.contains(&app.id)).collect::<Vec<_>>() {
-            match complete_app(&services, app, &mut folders, is_upgraded).await {
-                Ok(()) => complete.extend(is_upgraded.then_some(app.id)),
+            match complete_app(&services, app, &mut folders, may_complete).await {
+                Ok(()) => complete.extend(may_complete.then_some(app.id)),
                 Err(status) if reported.insert((app.id, status.message().to_owned())) => {
                     tracing::warn!(app = app.name, cause = status.message(), "cannot add volumes for its image yet");
                 }
                 Err(_) => {}
             }
         }
-        if is_upgraded && stored.iter().all(|app| complete.contains(&app.id)) {
+        if may_complete && stored.iter().all(|app| complete.contains(&app.id)) {
             return;
         }
-        last_pass = Some((Instant::now(), is_upgraded));
+        last_pass = Some((Instant::now(), may_complete));
     }
+}
+
+/// Until a volume can be stored and has a node to go to, the core only notes the folders. `None` while it takes no requests.
+fn may_complete(core: &Core) -> Option<bool> {
+    core.is_ready().then(|| core.model().group.stores_new_data() && !core.model().nodes.is_empty())
 }
 
 fn stored_services(core: &Core) -> Vec<StoredService> {
@@ -81,7 +88,7 @@ async fn complete_app(
     services: &Services,
     app: &StoredService,
     known: &mut BTreeMap<ManifestDigests, Option<Vec<String>>>,
-    is_upgraded: bool,
+    may_complete: bool,
 ) -> Result<(), Status> {
     let mut folders = BTreeSet::new();
     for image in &app.images {
@@ -90,7 +97,7 @@ async fn complete_app(
         }
         folders.extend(known[image].clone().ok_or_else(|| Status::not_found("no controller has the image's config"))?);
     }
-    if folders.is_empty() || (!is_upgraded && folders.iter().eq(&app.noted)) {
+    if folders.is_empty() || (!may_complete && folders.iter().eq(&app.noted)) {
         return Ok(());
     }
     let request =

@@ -85,13 +85,6 @@ pub(super) fn keep_in_rollback(view: &ClusterView<'_>, app: &App, spec: &mut App
         complete(view, &mut restored, &[], names.as_ref())?;
         *spec = restored;
     }
-    // The revision may never have run on that volume. With this change it is tried first, and the running one can return.
-    for mount in &mut spec.template.main.mounts.volumes {
-        let stops = |one: &VolumeMount| one.name == mount.name && one.on_new_image == OnNewImage::Stop;
-        if current.volumes().iter().any(stops) {
-            mount.on_new_image = OnNewImage::Stop;
-        }
-    }
     // Without the volume, the next replica would not wait for the copy.
     volume_keys(current).filter(|key| !mounts_volume(spec, key)).try_for_each(|key| view.require_saved_files(&key))
 }
@@ -180,8 +173,11 @@ fn check_not_hidden(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Res
         return Ok(());
     };
     Err(Refusal::Conflict(format!(
-        "the new volume {name} would hide the files that volume {} has in {path}. To keep them, first run `bellows volume \
-         fill {} {}:{path}{}`. To start empty, name an empty folder instead",
+        "volume {} keeps the files of {path} already, and the new volume {name} would hide them.\n  \
+         to keep them where they are: remove the new mount\n  \
+         to move them: make the app stop writing there, such as with its maintenance mode, run `bellows volume fill {} \
+         {}:{path}{}`, and apply the file\n  \
+         to start empty: run that command with an empty folder",
         earlier.name,
         key_in_command(&key),
         spec.name,
@@ -267,7 +263,10 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
                 !earlier.declares_folder(&mount.path) && earlier.volumes().iter().all(|one| one.name != mount.name);
             if is_free && earlier.most_replicas() <= 1 {
                 let size = spec.volume_size(&mount.name);
-                earlier.add_volume(VolumeMount { on_new_image: OnNewImage::Keep, ..(*mount).clone() }, size);
+                // An earlier image lacks the source that a volume follows.
+                let follows = mount.on_new_image == OnNewImage::Update;
+                let on_new_image = if follows { OnNewImage::Keep } else { mount.on_new_image };
+                earlier.add_volume(VolumeMount { on_new_image, ..(*mount).clone() }, size);
             }
         }
     });

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use bellows_types::app::mounts::{OnNewImage, SecretMount};
+use bellows_types::app::mounts::SecretMount;
 use bellows_types::{AppId, AppSpec, Generation, NodeId};
 
 use super::image_volumes::{completed_revisions, names_of_stored, node_of_oldest_replica, undeclared, volume_for};
@@ -30,14 +30,14 @@ pub(super) fn complete(
     let Some(app) = view.model.apps.get(&id).filter(is_incomplete) else {
         return Ok(AdmittedAction::Answer(Outcome::Done).into());
     };
-    if !view.model.group.stores_new_data() {
+    if !view.model.group.stores_new_data() || view.model.nodes.is_empty() {
         return Ok(AdmittedAction::NoteFolders(id, folders.to_vec()).into());
     }
     let is_single = is_single(app);
 
     let missing = undeclared(&app.current.spec, folders);
-    let revisions = completed_revisions(view, app, |spec| *spec = completed(view, app, spec, &missing, is_single));
-    let spec = completed(view, app, &app.current.spec, &missing, is_single);
+    let revisions = completed_revisions(view, app, |spec| *spec = completed(view, spec, &missing, is_single));
+    let spec = completed(view, &app.current.spec, &missing, is_single);
     let nodes = place_volumes(view, app, &spec)?;
     let placed = |(key, mount)| nodes.get(&key).map(|node| (key, (*node, UnsavedFolder::of(id, &spec, mount))));
     let volumes = volume_keys(&spec).zip(spec.volumes()).filter_map(placed).collect();
@@ -46,6 +46,19 @@ pub(super) fn complete(
 
 fn is_single(app: &App) -> bool {
     app.wanted <= 1 && app.active_specs().all(|spec| spec.most_replicas() <= 1)
+}
+
+impl ClusterView<'_> {
+    /// Keeps an app on new servers from starting without its volume. Only a stop could save its files afterwards.
+    pub fn awaited_image_volume(&self, app: AppId) -> Option<String> {
+        let status = self.state.apps.get(&app).filter(|status| status.is_on_new_servers)?;
+        let declared = self.model.apps.get(&app).filter(|declared| is_single(declared))?;
+        let path = undeclared(&declared.current.spec, &status.image_folders).into_iter().next()?;
+        Some(match require_latest(self.model, &format!("its volume for {path}")) {
+            Ok(()) => format!("it waits for a volume for {path}; if that lasts, the leader's log says why"),
+            Err(refusal) => refusal.to_string(),
+        })
+    }
 }
 
 /// Refuses a request that stops a replica whose files no volume is to get yet.
@@ -91,16 +104,12 @@ pub(super) fn as_before_the_upgrade(view: &ClusterView<'_>, app: &AppRequest) ->
     is_stored.then(|| AppRequest { image: ImageFacts { folders: Vec::new(), ..app.image.clone() }, ..app.clone() })
 }
 
-fn completed(view: &ClusterView<'_>, app: &App, stored: &AppSpec, folders: &[String], is_single: bool) -> AppSpec {
+fn completed(view: &ClusterView<'_>, stored: &AppSpec, folders: &[String], is_single: bool) -> AppSpec {
     let mut spec = stored.clone();
     let names = names_of_stored(stored);
     for path in undeclared(stored, folders) {
         if is_single && spec.most_replicas() <= 1 {
-            let (mut mount, size) = volume_for(view.model, &spec, &path, names.as_ref());
-            // It has worked only without the volume: see `keep_in_rollback`.
-            if stored.template.main.image_digest != app.current.spec.template.main.image_digest {
-                mount.on_new_image = OnNewImage::Keep;
-            }
+            let (mount, size) = volume_for(view.model, &spec, &path, names.as_ref());
             spec.add_volume(mount, size);
         } else {
             spec.disposable.push(path);

@@ -134,7 +134,7 @@ pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
     let before = view.model.app_named(spec).into_iter().flat_map(|app| app.current.spec.volumes());
     let dropped = before.filter(|old| spec.volumes().iter().all(|new| new.name != old.name));
     let notice = |old @ VolumeMount { path, name, .. }: &VolumeMount| match view.model.awaits_files(&spec.tenant, old) {
-        false => Some(format!("{path} no longer has the data of volume {name}; the volume is kept")),
+        false => Some(format!("volume {name} is no longer mounted at {path}; it is kept with its data")),
         true if spec.volumes().iter().any(|new| new.path == *path) => None,
         true => Some(format!("the files in {path} end with the replica, and volume {name} stays empty")),
     };

@@ -4,6 +4,7 @@ use super::apply::forget_oldest;
 use super::{App, Revision, ScaleOverride};
 use crate::ids::RevisionNumber;
 use bellows_types::Timestamp;
+use bellows_types::app::mounts::OnNewImage;
 use bellows_types::app::{AppSpec, Route, Scale};
 
 /// Changes back and forth that are remembered. After more of them replicas may be replaced that could stay.
@@ -156,7 +157,14 @@ impl App {
         let mut same_as = same.same_as.clone();
         same_as.push((same.runs_since, same.number));
         forget_oldest(&mut same_as, MAX_SAME_RANGES);
-        Revision { same_as, proven: works(same), ..next }
+        Revision { same_as, proven: works(same) && !self.may_hide_files_of(&next.spec), ..next }
+    }
+
+    /// Returns whether a volume may have the files of another image than that of the spec, whose start then fails.
+    fn may_hide_files_of(&self, spec: &AppSpec) -> bool {
+        let is_other = |good: &Revision| good.spec.template.main.image_digest != spec.template.main.image_digest;
+        self.last_good.as_ref().is_some_and(is_other)
+            && spec.volumes().iter().any(|mount| mount.on_new_image == OnNewImage::Stop)
     }
 }
 

@@ -44,6 +44,8 @@ pub struct AppStatus {
     pub keeps_old_ports: bool,
     /// The `VOLUME`s of the image of an app that an earlier release has stored.
     pub image_folders: Vec<String>,
+    /// The cluster had no nodes when these became known, as after `bellows restore --new-servers`.
+    pub is_on_new_servers: bool,
     /// The stored layer for which a replica was last replaced, and the session of its agent. That is tried only once.
     pub returned_to: Option<(HeldLayer, SessionId)>,
     /// See `AppSpec::takes_jobs`.

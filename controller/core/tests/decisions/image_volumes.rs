@@ -412,3 +412,19 @@ fn a_volume_does_not_wait_for_the_files_of_a_revision_that_declares_them_disposa
     create_volume(&mut cluster);
     assert!(cluster.core.model().unsaved_folders.is_empty());
 }
+
+#[test]
+fn on_new_servers_a_stored_app_gets_its_volume_before_its_first_replica() {
+    let mut cluster = TestCluster::with_rules(Config::default(), Rules::default());
+    deploy(&mut cluster, apply(app("db", 1)));
+    complete(&mut cluster, "db");
+    cluster.join("n1", resources(4_000, 4_096), Default::default());
+    cluster.run(A_WHILE);
+    deploy(&mut cluster, Request::RaiseFeatureLevel { offered: LATEST });
+    assert_eq!(cluster.running(cluster.app("db")), []);
+    assert!(cluster.events.iter().any(|event| event.reason.text.contains("volume for /data")), "{:#?}", cluster.events);
+
+    complete(&mut cluster, "db");
+    create_volume(&mut cluster);
+    assert_eq!((volumes(&cluster, "db").len(), cluster.running(cluster.app("db")).len()), (1, 1));
+}
