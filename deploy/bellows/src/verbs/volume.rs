@@ -17,7 +17,7 @@ use super::volume_backup::{self, VolumeSource};
 use super::volume_fill::VolumeContents;
 use super::{operation, orphan};
 use crate::connection::{Connection, idempotency_key};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
 use crate::output;
 use crate::output::views::non_empty;
@@ -296,7 +296,12 @@ pub(super) async fn upload(
     let send = connection.call_once(async |client| client.restore_volume(ReceiverStream::new(parts)).await);
     // A refusal must not wait for a source that sends nothing more.
     tokio::select! {
-        answer = send => answer,
+        answer = send => answer.map_err(|failure| match failure.kind() {
+            FailureKind::Unreachable => Failure::new(FailureKind::Unreachable, failure.message()).hint(
+                "an upload cannot go on with another leader; run the command again when `bellows operation ls` is empty",
+            ),
+            _ => failure,
+        }),
         Err(failure) = read => Err(failure),
     }
 }
