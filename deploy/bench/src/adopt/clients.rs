@@ -1,6 +1,7 @@
 //! Clients of each protocol. None repeats a request that it has sent, so that every failure is counted.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -58,7 +59,7 @@ impl Tallies {
 
 pub trait ProtocolClient: Sized + 'static {
     const PROTOCOL: &str;
-    type Target: Clone + 'static;
+    type Target: Clone + Debug + 'static;
 
     async fn connect(target: Self::Target) -> anyhow::Result<Self>;
     async fn exchange(&mut self) -> anyhow::Result<()>;
@@ -72,8 +73,8 @@ pub fn start<C: ProtocolClient>(target: C::Target, lifetimes: &[Duration], talli
             loop {
                 let connected_at = SystemTime::now();
                 if let Err(error) = use_connection::<C>(target.clone(), lifetime, connected_at, &tallies).await {
-                    let failure =
-                        ClientFailure { connected_at, failed_at: SystemTime::now(), error: format!("{error:#}") };
+                    let error = format!("{} to {target:?}: {error:#}", std::any::type_name::<C>());
+                    let failure = ClientFailure { connected_at, failed_at: SystemTime::now(), error };
                     tallies.note(C::PROTOCOL, |tally| tally.failures.push(failure));
                 }
                 tokio::time::sleep(PAUSE).await;
@@ -89,8 +90,8 @@ async fn use_connection<C: ProtocolClient>(
     tallies: &Tallies,
 ) -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut client = tokio::time::timeout(TIMEOUT, C::connect(target)).await??;
-    tokio::time::timeout(TIMEOUT, client.exchange()).await??;
+    let mut client = tokio::time::timeout(TIMEOUT, C::connect(target)).await.context("no connection")??;
+    tokio::time::timeout(TIMEOUT, client.exchange()).await.context("no first answer")??;
     tallies.note(C::PROTOCOL, |tally| tally.first_answers.push((connected_at, began.elapsed())));
     loop {
         tallies.note(C::PROTOCOL, |tally| tally.answers += 1);
@@ -98,7 +99,7 @@ async fn use_connection<C: ProtocolClient>(
             return Ok(());
         }
         tokio::time::sleep(PAUSE).await;
-        tokio::time::timeout(TIMEOUT, client.exchange()).await??;
+        tokio::time::timeout(TIMEOUT, client.exchange()).await.context("no further answer")??;
     }
 }
 

@@ -204,7 +204,9 @@ fn rows(interruption: Interruption, spans: &[Span], tallies: &BTreeMap<String, T
         let failed: Vec<_> =
             tally.failures.iter().filter(|one| !was_open_at_kill(one.connected_at, one.failed_at)).collect();
         for failure in failed.iter().take(SHOWN_FAILURES) {
-            eprintln!("note: {}: {protocol}: {}", interruption.name(), failure.error);
+            let since_last = spans.iter().rev().find_map(|span| failure.connected_at.duration_since(span.1).ok());
+            let when = since_last.map_or("before the first one".to_owned(), |time| format!("{time:.1?} after one"));
+            eprintln!("note: {}: connected {when}: {}", interruption.name(), failure.error);
         }
         let what = if kills.is_empty() { "failed or cut" } else { "failed, without connections that were open" };
         rows.push(Row::new(name(&format!("{protocol} {what}")), failed.len() as f64, "failures").at_most(0.0));
