@@ -185,7 +185,7 @@ pub struct UsageCounters {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScratchProblem {
     Full,
-    /// The disk under its stored layer is full.
+    /// The disk under it is full.
     DiskFull,
     /// Its stored layer could not write what it had accepted. The disk has room again, so a new mount would work.
     LostWrites,

@@ -1,4 +1,4 @@
-//! Shares the free space of a node's disk among the stored layers in use, whose files are sparse.
+//! Shares the free space of a node's disk among the writable layers on it, whose files are sparse.
 //!
 //! Each layer may take all that is free, as under Docker. A spare file holds space for what the layers have accepted
 //! and not yet written, in case another program takes the rest.

@@ -50,7 +50,10 @@ pub(crate) enum VolumeError {
     NotFilled(io::Error),
     #[error("cannot copy the files of the stopped replica, which are kept until the node reboots")]
     NotSaved(#[source] io::Error),
-    #[error("cannot store the files of the stopped replica, which are kept until the node reboots")]
+    #[error(
+        "cannot store the files of the stopped replica, which are kept until the node reboots. Free space on its disk, \
+         or give them up with `bellows rm` and `apply`"
+    )]
     NotStored(#[source] io::Error),
     #[error("the data from the other node is incomplete or damaged ({0}); nothing was changed")]
     DamagedTransfer(io::Error),

@@ -6,7 +6,7 @@
 //! | `claims` | which replica uses which file, and what is done before a mount |
 //! | `changes` | creates, grows, renames and deletes files |
 //! | `layers` | the writable layers that outlast their replicas |
-//! | `layer_space` | keeps those within the free space of the disk |
+//! | `layer_space` | keeps writable layers within the free space of the disk |
 //! | `repairs` | checks of file systems |
 //! | `export`, `transfer` | backups; moves and restores |
 //! | `stream`, `sparse_backup` | their formats |

@@ -224,7 +224,7 @@ impl Worker {
         }
         self.attempts.exited(replica, attempt);
         match self.containers.layer_usage_at_exit(&id) {
-            Ok(Some(layer)) if let Some(problem) = self.mounts.volumes.scratch_problem(replica, layer.is_full()) => {
+            Ok(Some(layer)) if let Some(problem) = self.mounts.volumes.scratch_problem(replica, layer) => {
                 self.send_input(Input::FailedWithFullScratch { replica, attempt, problem })
             }
             other => log_failure("read the last usage of", &id, other.map(drop)),
@@ -252,8 +252,8 @@ impl Worker {
         let counters = match self.containers.usage(&id) {
             // The layer cannot be measured only while the container exits, and `reap` covers that.
             Ok(usage) => {
-                let is_full = self.containers.layer_usage(&id).is_ok_and(|layer| layer.is_full());
-                Some(usage_counters(usage, self.mounts.volumes.scratch_problem(replica, is_full)))
+                let layer = self.containers.layer_usage(&id).unwrap_or_default();
+                Some(usage_counters(usage, self.mounts.volumes.scratch_problem(replica, layer)))
             }
             Err(error) => {
                 tracing::debug!(container = %id, error = error_chain(&error), "cannot read the usage of a container");

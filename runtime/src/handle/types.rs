@@ -126,6 +126,8 @@ pub struct WritableLayerUsage {
     pub total_bytes: u64,
     pub used_inodes: u64,
     pub total_inodes: u64,
+    /// Free bytes that writes may not use.
+    pub withheld_bytes: u64,
 }
 
 impl WritableLayerUsage {
@@ -137,6 +139,7 @@ impl WritableLayerUsage {
             total_bytes: used.saturating_add(available).saturating_mul(block_bytes),
             used_inodes: inodes.saturating_sub(free_inodes),
             total_inodes: inodes,
+            withheld_bytes: free.saturating_sub(available).saturating_mul(block_bytes),
         }
     }
 
@@ -144,6 +147,11 @@ impl WritableLayerUsage {
     pub fn used_percent(&self) -> u64 {
         let percent = |used: u64, total: u64| used.saturating_mul(100) / total.max(1);
         percent(self.used_bytes, self.total_bytes).max(percent(self.used_inodes, self.total_inodes))
+    }
+
+    /// Returns whether the disk has less room than the layer. ext4 itself withholds 16 MiB at most.
+    pub fn is_limited_by_disk(&self) -> bool {
+        self.withheld_bytes > 16 << 20
     }
 
     /// Returns whether writes fail or are about to.

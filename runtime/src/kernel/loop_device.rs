@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -51,6 +52,18 @@ impl LoopDevice {
             Err(TryLockError::WouldBlock) => Self::find(&file),
             Err(TryLockError::Error(error)) => Err(error),
         }
+    }
+
+    /// Returns the devices whose files are in this folder and have no name.
+    pub fn of_unnamed_files(folder: &Path) -> io::Result<Vec<Self>> {
+        let prefix = [folder.canonicalize()?.as_os_str().as_bytes(), b"/#"].concat();
+        let has_one = |name: &String| {
+            fs::read(format!("/sys/block/{name}/loop/backing_file")).is_ok_and(|path| path.starts_with(&prefix))
+        };
+        let names = fs::read_dir("/sys/block")?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        // A device can get another file until it is open.
+        let open = |name: String| Self::open(&name, false).ok().filter(|_| has_one(&name));
+        Ok(names.filter(has_one).filter_map(open).collect())
     }
 
     /// Reads through the cache of the mounted file system, which is newer than the file.

@@ -1,4 +1,4 @@
-//! Keeps a stored layer from accepting more data than the disk under its sparse file can take.
+//! Keeps a writable layer from accepting more data than the disk under its sparse file can take.
 //!
 //! ext4 accepts a write if it has free blocks itself, and would lose it later on a full disk. Its setting
 //! `reserved_clusters` withholds blocks from all new writes, but not from those that it has accepted.
@@ -13,21 +13,36 @@ use super::stored_layer::mount_device;
 use super::superblock::{BLOCK, Superblock};
 use crate::kernel::loop_device::LoopDevice;
 
-/// A stored layer that is mounted. Measuring and limiting it takes no further mount.
+/// A writable layer on disk that is mounted.
 pub struct MountedLayer {
     device: LoopDevice,
     superblock: Superblock,
     settings: PathBuf,
-    allocated_bytes: u64,
+    /// Unknown for a temporary layer, whose file has no name.
+    allocated_bytes: Option<u64>,
 }
 
 impl MountedLayer {
-    /// Returns `None` for a layer that is not mounted anywhere.
+    /// Returns `None` for a stored layer that is not mounted anywhere.
     pub fn open(file: &Path) -> io::Result<Option<Self>> {
         let Some(device) = LoopDevice::attached_to(file)? else { return Ok(None) };
-        let (superblock, settings) = (Superblock::read(device.content())?, device.ext4_settings());
-        let allocated_bytes = file.metadata()?.blocks() * 512;
-        Ok(settings.exists().then_some(Self { device, superblock, settings, allocated_bytes }))
+        Self::on(device, Some(file.metadata()?.blocks() * 512))
+    }
+
+    /// Returns the temporary layers of the runtime with this state folder, also those from an earlier release.
+    pub fn all_temporary(state: &Path) -> io::Result<Vec<Self>> {
+        LoopDevice::of_unnamed_files(state)?
+            .into_iter()
+            .filter_map(|device| Self::on(device, None).transpose())
+            .collect()
+    }
+
+    fn on(device: LoopDevice, allocated_bytes: Option<u64>) -> io::Result<Option<Self>> {
+        let settings = device.ext4_settings();
+        if !settings.exists() {
+            return Ok(None);
+        }
+        Ok(Some(Self { superblock: Superblock::read(device.content())?, device, settings, allocated_bytes }))
     }
 
     /// After a failed write of its own records, ext4 refuses all changes until it is mounted again.
@@ -41,16 +56,27 @@ impl MountedLayer {
         Ok(blocks.trim().parse::<u64>().map_err(io::Error::other)? * BLOCK)
     }
 
-    /// Lets its file grow by `room` at most, including what is pending. Returns whether that is less than its size allows.
-    pub fn limit_growth(&self, room: u64) -> io::Result<bool> {
-        let journal: u64 = self.superblock.journal().map(|part| part.end - part.start).sum();
-        let allowed = if room == 0 { 0 } else { self.allocated_bytes.saturating_sub(journal) + room };
-        let (withheld, usual) =
-            (self.superblock.data_blocks().saturating_sub(allowed / BLOCK), self.superblock.kept_by_kernel());
+    /// Lets its file grow by `room` at most, including what is pending.
+    pub fn limit_growth(&self, room: u64) -> io::Result<()> {
+        let allowed = match room {
+            0 => 0,
+            _ if room >= self.superblock.bytes() => room,
+            _ => self.written_bytes()? + room,
+        };
+        let withheld = self.superblock.data_blocks().saturating_sub(allowed / BLOCK);
         // The kernel refuses the number of all blocks.
-        let reserved = withheld.max(usual).min(self.superblock.blocks() - 1);
-        fs::write(self.settings.join("reserved_clusters"), reserved.to_string())?;
-        Ok(withheld > usual)
+        let reserved = withheld.max(self.superblock.kept_by_kernel()).min(self.superblock.blocks() - 1);
+        fs::write(self.settings.join("reserved_clusters"), reserved.to_string())
+    }
+
+    /// For a temporary layer this takes a mount, which is slow.
+    fn written_bytes(&self) -> io::Result<u64> {
+        let journal: u64 = self.superblock.journal().map(|part| part.end - part.start).sum();
+        if let Some(allocated) = self.allocated_bytes {
+            return Ok(allocated.saturating_sub(journal));
+        }
+        let live = rustix::fs::fstatvfs(mount_device(&self.device)?)?;
+        Ok((live.f_blocks.saturating_sub(live.f_bfree) * live.f_frsize).saturating_sub(self.pending_bytes()?))
     }
 
     /// Writes what is pending. Fails also for an earlier write that was lost.

@@ -10,7 +10,7 @@
 //! | `hidden_files` | finds out whether a volume would hide files of a new image |
 //! | `source_files` | writes the changes of a source folder into a volume |
 //! | `temporary`, `stored_layer` | make the file system of a writable layer on disk |
-//! | `layer_space` | keeps a stored layer within the free space of the disk |
+//! | `layer_space` | keeps those within the free space of the disk |
 //! | `stopped_root` | saves the files of a container that has ended |
 //! | `health` | measures a volume |
 

@@ -18,15 +18,20 @@ fn until_shown(cli: &Cli, command: &[&str], expected: &str) {
     eventually(|| Some(text(&cli.run(command).stdout)).filter(|all| !all.contains(expected)).map_or(Ok(()), Err));
 }
 
-#[test]
-fn a_full_disk_refuses_writes_instead_of_losing_them_and_the_service_recovers() {
+fn cluster_on_a_small_disk() -> (SmallDisk, ClusterProcesses) {
     machine(&["busybox", "mkfs.ext4"]);
     let disk = SmallDisk::mount(200);
     let cluster = ClusterProcesses::start_changed(BELLOWS.as_ref(), 1, |arguments| {
         bellows_local::loopback::set_flag(arguments, "--state", disk.path());
     });
+    cluster.cli.json(&["image", "load", &images::busybox(cluster.state()).to_string_lossy(), "--name", "busybox"]);
+    (disk, cluster)
+}
+
+#[test]
+fn a_full_disk_refuses_writes_instead_of_losing_them_and_the_service_recovers() {
+    let (disk, cluster) = cluster_on_a_small_disk();
     let cli = &cluster.cli;
-    cli.json(&["image", "load", &images::busybox(cluster.state()).to_string_lossy(), "--name", "busybox"]);
     cli.apply(COMPOSE, &["--wait"]);
     let replica = || field(&cli.replicas("shop-web")[0], "id");
     let (first, run) = (replica(), |script: &str| shell(cli, "shop-web", script));
@@ -72,4 +77,22 @@ fn a_full_disk_refuses_writes_instead_of_losing_them_and_the_service_recovers() 
     assert_ne!(replica(), first);
     cli.json(&["project", "rm", "shop"]);
     cluster.end();
+}
+
+#[test]
+fn a_temporary_layer_takes_no_more_than_the_disk_either() {
+    let (disk, cluster) = cluster_on_a_small_disk();
+    let cli = &cluster.cli;
+    cli.apply(
+        "{name: web, image: busybox, command: [sleep, '999'], stop_grace: 0s, resources: {scratch_on: disk}}",
+        &["--wait"],
+    );
+    until_prints(cli, "web", "busybox test $(busybox stat -f -c %a /) -lt 50000 && echo yes", "yes");
+    assert!(shell(cli, "web", "busybox dd if=/dev/zero of=/large bs=1M count=300").contains("No space left"));
+    until_shown(cli, &["apps"], "free space on its node's disk");
+    assert_eq!(shell(cli, "web", "busybox sync /large && busybox rm /large && echo written"), "written\n");
+    until_prints(cli, "web", "busybox seq 1000000 >/next && echo written", "written");
+    cli.json(&["rm", "web", "--wait"]);
+    cluster.end();
+    drop(disk);
 }
