@@ -82,6 +82,11 @@ pub async fn provide_images(
             }
         }
         named.names.retain(|name| options.flags.build || named.build.always || find(name).is_none());
+        let stored = named.names.iter().map(|name| find(name).filter(|image| image.source.is_empty()));
+        let stored = stored.map(|image| image.map(|image| image.digest.clone()));
+        let is_automatic = !options.flags.build && !options.pull;
+        named.unchanged = stored.reduce(|one, other| one.filter(|one| other.as_ref() == Some(one))).flatten();
+        named.unchanged.take_if(|_| !is_automatic);
     }
     let builds = with_bases_first(builds, options.pull);
     let mut planned = Vec::new();
@@ -151,7 +156,13 @@ fn distinct_builds(apps: &[DeclaredApp]) -> Result<Vec<NamedBuild>, Failure> {
         let tags = std::mem::take(&mut build.tags);
         let index = *by_inputs.entry(build.clone()).or_insert(builds.len());
         if index == builds.len() {
-            builds.push(NamedBuild { build, names: Vec::new(), flags: Vec::new(), targets: Vec::new() });
+            builds.push(NamedBuild {
+                build,
+                names: Vec::new(),
+                flags: Vec::new(),
+                targets: Vec::new(),
+                unchanged: None,
+            });
         }
         let known = &mut builds[index];
         known.build.tags.extend(tags.into_iter().filter(|tag| !known.build.tags.contains(tag)).collect::<Vec<_>>());

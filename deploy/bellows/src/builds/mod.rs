@@ -52,6 +52,9 @@ pub struct NamedBuild {
     pub flags: Vec<String>,
     /// Empty: those of the cluster.
     pub targets: Vec<BuildTarget>,
+    /// The digest that all names have, if nobody has asked for this build. That result is not stored again, because
+    /// storing an image lets it replace the one that a rollback has restored.
+    pub unchanged: Option<String>,
 }
 
 impl NamedBuild {
@@ -132,7 +135,7 @@ pub async fn build_and_load(
     loader.connection.set_response_timeout(UPLOAD_TIMEOUT);
     let mut uploads = Vec::new();
     for (build, ids) in builds.iter().zip(results).filter(|(build, _)| !build.names.is_empty()) {
-        let upload = loader.load(ids, &build.names).await;
+        let upload = loader.load(ids, build).await;
         uploads.push(upload.map_err(|failure| failure.context(&format!("cannot load {}", build.names.join(", "))))?);
     }
     drop(folder);
@@ -150,15 +153,16 @@ struct BuiltImageLoader<'g> {
 
 impl BuiltImageLoader<'_> {
     /// Sends the results of one build, and names them as one image.
-    async fn load(&mut self, mut ids: Vec<(BuildTarget, String)>, names: &[String]) -> Result<Upload, Failure> {
+    async fn load(&mut self, mut ids: Vec<(BuildTarget, String)>, build: &NamedBuild) -> Result<Upload, Failure> {
         // The image's digest is that of its first architecture.
         ids.sort_by_key(|(target, _)| target.architecture);
         let mut parts = Vec::new();
         for (target, id) in &ids {
-            parts.push(self.send(id.trim(), target, names).await?);
+            parts.push(self.send(id.trim(), target, &build.names).await?);
         }
         let upload = parts.into_iter().reduce(Upload::merged).expect("a build has at least one target");
-        if self.purpose == BuildPurpose::Load {
+        let is_unchanged = upload.image.others.is_empty() && build.unchanged == Some(upload.image.digest.to_string());
+        if self.purpose == BuildPurpose::Load && !is_unchanged {
             let register = image_load::register(&mut self.connection, &upload.image, self.globals);
             self.runner.unless_interrupted(register).await??;
         }

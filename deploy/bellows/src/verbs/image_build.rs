@@ -135,7 +135,7 @@ fn named_build(arguments: ImageBuildArgs) -> Result<NamedBuild, Failure> {
     flags.extend(arguments.ssh.iter().map(|source| format!("--ssh={source}")));
     flags.extend(arguments.added_hosts.iter().map(|entry| format!("--add-host={entry}")));
     flags.extend(arguments.quiet.then(|| "--quiet".to_owned()));
-    Ok(NamedBuild { build, names: arguments.tags, flags, targets: arguments.platforms })
+    Ok(NamedBuild { build, names: arguments.tags, flags, targets: arguments.platforms, unchanged: None })
 }
 
 /// As in Docker, a name without a value and without a variable keeps the Dockerfile's default.
