@@ -46,7 +46,7 @@ pub enum SourceFolder<'a> {
 
 #[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
 struct Manifest {
-    /// By app, the id of the image that it has written last.
+    /// By app, the id of the image that was its last source.
     images: BTreeMap<String, String>,
     /// By path.
     entries: BTreeMap<String, WrittenEntry>,
@@ -98,7 +98,10 @@ impl OpenVolume {
         let mut manifest = before.clone();
         let folder;
         let entries = match source {
-            SourceFolder::Entries(entries) => entries.iter().map(SourceEntry::declared).collect(),
+            SourceFolder::Entries(entries) => {
+                manifest.images.remove(app);
+                entries.iter().map(SourceEntry::declared).collect()
+            }
             SourceFolder::Image { id, .. } if manifest.images.get(app).is_some_and(|last| last == id) => return Ok(()),
             SourceFolder::Image { root, id, path } => {
                 manifest.images.insert(app.to_owned(), id.to_owned());
