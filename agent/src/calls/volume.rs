@@ -156,12 +156,15 @@ impl VolumeWork {
             VolumeOperation::Stage => {
                 store.stage(label, size, (StreamFormat::Backup, self.streams.input), cancellation)?
             }
-            _ => store.apply(
-                label,
-                VolumeAction::of_call(&self.call)?.ok_or(unknown)?,
-                self.first_files.as_ref(),
-                cancellation,
-            )?,
+            _ => {
+                let mut action = VolumeAction::of_call(&self.call)?.ok_or(unknown)?;
+                if let (VolumeAction::Create { size }, Some(_), None) =
+                    (&mut action, &self.call.files_of, &self.first_files)
+                {
+                    *size = store.size_without_files(*size)?;
+                }
+                store.apply(label, action, self.first_files.as_ref(), cancellation)?
+            }
         }
         if operation == VolumeOperation::Delete {
             return Ok(None);

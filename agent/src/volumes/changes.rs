@@ -56,6 +56,11 @@ fn size_for_files(files: Bytes, declared: Bytes, room: Bytes) -> Bytes {
 }
 
 impl VolumeStore {
+    /// Returns the first size of a volume for a stored app's folder that has no files.
+    pub(crate) fn size_without_files(&self, declared: Bytes) -> Result<Bytes, VolumeError> {
+        Ok(size_for_files(Bytes(0), declared, self.room()?))
+    }
+
     /// Decides twice: at once, so that a call without effect never waits, and again when it has the file's lock.
     pub(crate) fn apply(
         &self,

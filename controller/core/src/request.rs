@@ -55,6 +55,9 @@ pub enum Request {
         name: String,
         /// `None` restarts the app. 0 selects the last other revision that worked.
         roll_back_to: Option<u32>,
+        /// For a rollback, the `VOLUME`s of the kept revisions' images, by digest. Version 0.4 has stored no volumes for them.
+        #[serde(default)]
+        folders: BTreeMap<String, Vec<String>>,
     },
     /// Ends the current step of a canary, or with `is_full` all steps.
     Promote {
@@ -285,6 +288,9 @@ pub struct ImageFacts {
     pub timing: CheckTiming,
     /// The folders of `VOLUME`, sorted.
     pub folders: Vec<String>,
+    /// The digests of its uncompressed layers, from the bottom.
+    #[serde(default)]
+    pub layers: Vec<String>,
 }
 
 /// What a file says about the volumes for its image's `VOLUME`s.

@@ -26,7 +26,8 @@ pub(super) fn read_config(store: &Store, manifest: &Digest) -> bellows_image::Re
 
 /// Ignores what is malformed, because the image may run nevertheless.
 pub(super) fn read_facts(config: &[u8]) -> ImageFacts {
-    let config = serde_json::from_slice::<Value>(config).unwrap_or_default()["config"].take();
+    let whole = serde_json::from_slice::<Value>(config).unwrap_or_default();
+    let config = &whole["config"];
     let keys = |field| config[field].as_object().into_iter().flat_map(|map| map.keys());
     let ports = keys("ExposedPorts").filter_map(|port| port.trim_end_matches("/tcp").parse().ok());
     let mut paths: Vec<String> = keys("Volumes").filter_map(|path| mount_path(path)).collect();
@@ -34,9 +35,10 @@ pub(super) fn read_facts(config: &[u8]) -> ImageFacts {
     paths.dedup();
     ImageFacts {
         ports: ports.filter(|port| *port > 0).collect(),
-        check: check_program(&config),
+        check: check_program(config),
         timing: check_timing(&config["Healthcheck"]),
         folders: paths.into_iter().take(MAX_FOLDERS).collect(),
+        layers: serde_json::from_value(whole["rootfs"]["diff_ids"].clone()).unwrap_or_default(),
     }
 }
 

@@ -136,7 +136,12 @@ impl GrowthRun {
 
         let (app, _) = self.random.pick(&Vec::from_iter(before.iter().copied())).ok_or("no replica runs")?;
         let AppSpec { tenant, name, .. } = self.apps[&app].spec.clone();
-        self.cluster.request(Request::Revise { tenant, name: name.clone(), roll_back_to: None });
+        self.cluster.request(Request::Revise {
+            tenant,
+            name: name.clone(),
+            roll_back_to: None,
+            folders: Default::default(),
+        });
         self.pass(120)?;
         let after = self.running();
         require(before.difference(&after).all(|(of, _)| *of == app), "a release has stopped a replica of another app")?;

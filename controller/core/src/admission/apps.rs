@@ -86,6 +86,7 @@ pub(super) fn revise(
     ctx: &AdmissionContext<'_>,
     app: &App,
     roll_back_to: Option<u32>,
+    folders: &BTreeMap<String, Vec<String>>,
 ) -> Result<AdmittedRequest, Refusal> {
     let (history, current) = (app.history(), &*app.current.spec);
     let spec = match roll_back_to {
@@ -103,14 +104,16 @@ pub(super) fn revise(
             "app {name} has no such earlier revision; `bellows history {name}` lists the kept ones"
         ))
     })?;
-    super::image_volumes::keep_in_rollback(&ctx.view, app, &mut spec)?;
-    check_permitted(ctx, &spec)?;
     if let Some(key) = volume_keys(&spec).find(|key| !ctx.view.model.volumes.contains_key(key)) {
         return Err(Refusal::Conflict(format!(
             "that revision uses volume {key}, which no longer exists; run {} first, or apply a file to get an empty one",
             restore_command(&key)
         )));
     }
+    let folders = folders.get(&spec.template.main.image_digest).filter(|_| ctx.view.model.group.stores_new_data());
+    let kept = super::image_volumes::keep_in_rollback(&ctx.view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
+    replace_despite_kept_files(&mut spec, kept.as_ref());
+    check_permitted(ctx, &spec)?;
     if let Some(problem) = ctx.view.model.lost_secrets(&spec).next() {
         return Err(Refusal::Conflict(problem));
     }
@@ -124,7 +127,7 @@ pub(super) fn revise(
     };
     let declared = declaration(&ctx.view, spec, Some(app.generation));
     let is_rollback = roll_back_to.is_some() && ctx.view.model.group.stores_new_data();
-    let terms = ReleaseTerms { is_rollback, ..ReleaseTerms::default() };
+    let terms = ReleaseTerms { is_rollback, kept_files: Vec::from_iter(kept), ..ReleaseTerms::default() };
     let mut admitted = release(ctx, vec![declared], terms, revise_fingerprint(&current.tenant, name, roll_back_to))?;
     admitted.apps[0].notices.extend(omissions.map(|text| format!("it rolls back {text}")));
     Ok(admitted)
@@ -161,18 +164,23 @@ fn complete(
     spec.template.restarts = current.map_or(0, |current| current.template.restarts);
     secrets.set_versions(&ctx.view, spec)?;
     image_defaults::follow_docker(spec, &app.image);
-    current.into_iter().for_each(|current| spec.keep_base_image_of(current));
+    image_defaults::note_base_layers(spec, &app.image);
+    current.into_iter().for_each(|current| spec.keep_layer_image_of(current));
     super::upgrade::check_fields(ctx.view.model, spec)?;
     let notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
     *spec = with_defaults(&ctx.view, std::mem::take(spec), app.default_memory);
-    // The running revision gets the new volumes too. If they are the only change, its replica must still be replaced.
-    let mut completed = kept.iter().flat_map(|kept| kept.revisions.values());
-    spec.template.restarts += u32::from(completed.any(|earlier| earlier.spec.runs_same(spec)));
+    replace_despite_kept_files(spec, kept.as_ref());
     check_fields(spec)?;
     replica_counts::check_shared_volume(spec)?;
     signals::check(&ctx.view, spec)?;
     certificates::check_routes(&ctx.view, spec, &secrets.readings)?;
     Ok((kept, notices))
+}
+
+/// The running revision gets the new volumes too. If they are the only change, its replica must still be replaced.
+fn replace_despite_kept_files(spec: &mut AppSpec, kept: Option<&KeptFiles>) {
+    let mut completed = kept.into_iter().flat_map(|kept| kept.revisions.values());
+    spec.template.restarts += u32::from(completed.any(|earlier| earlier.spec.runs_same(spec)));
 }
 
 pub(super) fn check_permitted(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result<(), Refusal> {

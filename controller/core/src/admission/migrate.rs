@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bellows_types::app::mounts::SecretMount;
-use bellows_types::{AppId, AppSpec, Generation, NodeId};
+use bellows_types::{AppId, AppSpec, Bytes, Generation, NodeId};
 
 use super::image_volumes::{completed_revisions, names_of_stored, node_of_oldest_replica, undeclared, volume_for};
 use super::nodes_for_volumes::VolumePlanner;
@@ -17,6 +17,9 @@ use crate::model::command::{Change, KeptFiles, NodeState, Outcome, OverrideReque
 use crate::model::volumes::{UnsavedFolder, volume_keys};
 use crate::model::{App, split_key};
 use crate::request::{AppRequest, ImageFacts, Request};
+
+/// Enough to start an app whose volume cannot get its size yet.
+const FIRST_SIZE: Bytes = Bytes(128 << 20);
 
 pub(super) fn complete(
     view: &ClusterView<'_>,
@@ -55,6 +58,9 @@ impl ClusterView<'_> {
         let declared = self.model.apps.get(&app).filter(|declared| is_single(declared))?;
         let path = undeclared(&declared.current.spec, &status.image_folders).into_iter().next()?;
         Some(match require_latest(self.model, &format!("its volume for {path}")) {
+            Ok(()) if bytes_to_restore(self) > Bytes(0) => format!(
+                "it waits for a volume for {path}, and those of the backup come first; run `bellows restore --volumes FOLDER`"
+            ),
             Ok(()) => format!("it waits for a volume for {path}; if that lasts, the leader's log says why"),
             Err(refusal) => refusal.to_string(),
         })
@@ -131,7 +137,26 @@ fn place_volumes(view: &ClusterView<'_>, app: &App, spec: &AppSpec) -> Result<BT
     if let Some(node) = node_of_oldest_replica(view, app)? {
         return Ok(new.into_iter().map(|key| (key, node)).collect());
     }
-    let mut planner = VolumePlanner::new(*view, BTreeMap::new());
-    planner.provide(spec)?;
-    Ok(planner.into_new_volumes())
+    let place = |spec: &AppSpec| {
+        let mut planner = VolumePlanner::new(*view, BTreeMap::new());
+        planner.provide(spec).map(|_| planner.into_new_volumes())
+    };
+    // The app has had no need of that space so far. Its volumes start smaller then, and grow later.
+    let nodes = place(spec).or_else(|_| {
+        let mut small = *app.current.spec.clone();
+        spec.volumes()[small.volumes().len()..].iter().for_each(|mount| small.add_volume(mount.clone(), FIRST_SIZE));
+        place(&small)
+    })?;
+    let awaited = bytes_to_restore(view);
+    let needed = nodes.keys().fold(awaited, |sum, key| sum + spec.volume_size(split_key(key).1));
+    let is_short = |node: &NodeId| view.state.volumes.disk(*node).is_some_and(|disk| disk.room < needed);
+    if awaited > Bytes(0) && nodes.values().any(is_short) {
+        return Err(Refusal::Conflict("the volumes of removed nodes may need that disk space first".to_owned()));
+    }
+    Ok(nodes)
+}
+
+fn bytes_to_restore(view: &ClusterView<'_>) -> Bytes {
+    let lost = view.model.volumes.values().filter(|volume| !view.model.nodes.contains_key(&volume.node));
+    lost.fold(Bytes(0), |sum, volume| sum + volume.size)
 }

@@ -124,8 +124,8 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         Request::Apply { apps, unfit_secrets, certificates, prune_except, extras } => {
             apps::apply(ctx, apps, unfit_secrets, certificates, prune_except, extras)?
         }
-        Request::Revise { tenant, name, roll_back_to } => {
-            apps::revise(ctx, model.find_app(&tenant, &name)?, roll_back_to)?
+        Request::Revise { tenant, name, roll_back_to, folders } => {
+            apps::revise(ctx, model.find_app(&tenant, &name)?, roll_back_to, &folders)?
         }
         Request::Promote { tenant, name, is_full } => rollouts::promote(ctx, model.find_app(&tenant, &name)?, is_full)?,
         Request::RestartReplica { id } => restart_replica(view, id)?,
@@ -210,7 +210,7 @@ fn check_changes(view: &ClusterView<'_>, admission: &AdmittedRequest) -> Result<
 fn earlier_outcome(ctx: &AdmissionContext<'_>, request: &Request) -> Option<Outcome> {
     let reply = ctx.view.model.reply_to(ctx.key)?;
     let is_same = match (request, &reply.change) {
-        (Request::Revise { tenant, name, roll_back_to }, Change::ApplyApps { fingerprint, .. }) => {
+        (Request::Revise { tenant, name, roll_back_to, .. }, Change::ApplyApps { fingerprint, .. }) => {
             *fingerprint == apps::revise_fingerprint(tenant, name, *roll_back_to)
         }
         (Request::Revise { name, .. }, first) => crate::model::migrate::has_declared(first, name),

@@ -74,6 +74,14 @@ pub fn bytes_to_move(view: &ClusterView<'_>, app: AppId, is_trial: bool) -> Opti
     view.state.volumes.disk(source)?.layer_bytes.get(&app).copied()
 }
 
+/// Returns whether other nodes could run the service, but none has the disk space for its files.
+pub fn files_fit_nowhere(view: &ClusterView<'_>, declared: &App) -> bool {
+    let Some(bytes) = bytes_to_move(view, declared.id, false) else { return false };
+    let mut usable =
+        view.model.nodes.keys().filter(|node| is_usable(view, **node, &declared.serving().spec)).peekable();
+    usable.peek().is_some() && !usable.any(|node| has_room_for_files(view, *node, declared.id, bytes))
+}
+
 /// Counts the files of other services that are on their way to the node.
 pub fn has_room_for_files(view: &ClusterView<'_>, node: NodeId, app: AppId, bytes: Bytes) -> bool {
     let volumes = &view.state.volumes;

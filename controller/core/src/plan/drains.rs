@@ -7,6 +7,7 @@ use super::shutdown::stop_deadline;
 use super::workers;
 use crate::context::{ClusterView, LeaderContext};
 use crate::ids::AppId;
+use crate::placement::layers::files_fit_nowhere;
 use crate::state::replica::{OwnershipStatus, Reachability, Replica, ReplicaSlot, RetirementCause, RetirementStage};
 
 /// Stops an app's replicas on nodes whose drain deadline has passed, and its queue workers in time for that.
@@ -21,6 +22,9 @@ pub fn enforce_deadlines(ctx: &mut LeaderContext<'_>, app: AppId) {
         return;
     }
     let replicas = view.replicas_of(app).filter(|(_, replica)| replica.ownership != OwnershipStatus::Orphan);
+    // Like a volume, such files hold their replica until the server shuts down.
+    let is_held = view.model.apps.get(&app).is_some_and(|declared| files_fit_nowhere(&view, declared));
+    let replicas = replicas.filter(|(_, replica)| !is_held || view.shutdown_of(replica.node).is_some());
     let drained: Vec<_> = replicas.filter_map(|(slot, one)| Some((slot, stop_deadline(&view, one)?))).collect();
     for (slot, deadline) in drained {
         if ctx.now >= deadline {

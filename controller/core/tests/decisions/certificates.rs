@@ -225,7 +225,12 @@ fn every_leader_keeps_the_rising_waits_after_failures() {
         cluster.expect_order_at(cluster.attempted() + Millis(minutes * MINUTE));
     }
     cluster.fail(AcmeFailure::new("connection refused"));
-    cluster.request(Request::Revise { tenant: "default".to_owned(), name: "web".to_owned(), roll_back_to: None });
+    cluster.request(Request::Revise {
+        tenant: "default".to_owned(),
+        name: "web".to_owned(),
+        roll_back_to: None,
+        folders: Default::default(),
+    });
     cluster.expect_order_at(cluster.attempted() + Millis(20 * MINUTE));
 }
 

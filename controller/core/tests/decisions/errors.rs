@@ -156,7 +156,12 @@ fn each_step_has_its_replicas_and_keeps_its_end_under_a_new_leader() {
     serve(&mut cluster, 5, "none");
     assert_eq!((counts(&cluster), settled(&cluster)), ([0, 4], Settled::Yes));
 
-    cluster.accept(Request::Revise { tenant: "default".to_owned(), name: "web".to_owned(), roll_back_to: None });
+    cluster.accept(Request::Revise {
+        tenant: "default".to_owned(),
+        name: "web".to_owned(),
+        roll_back_to: None,
+        folders: Default::default(),
+    });
     serve(&mut cluster, 20, "none");
     assert_eq!(settled(&cluster), Settled::Yes, "a restart has no steps");
 }

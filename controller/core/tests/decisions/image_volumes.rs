@@ -59,7 +59,7 @@ fn scale(name: &str, replicas: u32) -> Request {
 }
 
 fn revise(name: &str, roll_back_to: Option<u32>) -> Request {
-    Request::Revise { tenant: "default".to_owned(), name: name.to_owned(), roll_back_to }
+    Request::Revise { tenant: "default".to_owned(), name: name.to_owned(), roll_back_to, folders: Default::default() }
 }
 
 fn complete(cluster: &mut TestCluster, name: &str) {
@@ -427,4 +427,55 @@ fn on_new_servers_a_stored_app_gets_its_volume_before_its_first_replica() {
     complete(&mut cluster, "db");
     create_volume(&mut cluster);
     assert_eq!((volumes(&cluster, "db").len(), cluster.running(cluster.app("db")).len()), (1, 1));
+}
+
+#[test]
+fn a_rollback_gives_a_stored_revision_the_volumes_for_its_own_image() {
+    let mut cluster = before_the_upgrade();
+    for (name, replicas) in [("db", 1), ("web", 2)] {
+        for image in ["with-folder", "without"] {
+            deploy(&mut cluster, apply(app(name, replicas).with_image(image)));
+        }
+    }
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    for name in ["db", "web"] {
+        let first = cluster.core.model().apps[&cluster.app(name)].history()[1].spec.template.main.image_digest.clone();
+        let (tenant, folders) = ("default".to_owned(), [(first, vec!["/data".to_owned()])].into());
+        deploy(&mut cluster, Request::Revise { tenant, name: name.to_owned(), roll_back_to: Some(0), folders });
+    }
+    assert_eq!(volumes(&cluster, "db"), ["db--data:/data"]);
+    create_volume(&mut cluster);
+    let running = cluster.running(cluster.app("db"));
+    assert_eq!((running.len(), stored(&cluster, "db").template.main.image), (1, "with-folder".to_owned()));
+    assert_eq!(stored(&cluster, "web").disposable, ["/data"]);
+}
+
+#[test]
+fn on_a_new_server_the_volume_for_an_image_leaves_room_for_those_of_the_backup() {
+    let mut cluster = before_the_upgrade();
+    let mut db = app("db", 1);
+    let mount = VolumeMount { name: "rows".to_owned(), path: "/rows".to_owned(), ..VolumeMount::default() };
+    db.add_volume(mount, Bytes(4 << 30));
+    deploy(&mut cluster, apply(db));
+    create_volume(&mut cluster);
+    for node in cluster.agents.keys().copied().collect::<Vec<_>>() {
+        cluster.disconnect(node);
+        cluster.agents.remove(&node);
+    }
+    cluster.run(Millis(120_000));
+    ["n1", "n2"].into_iter().for_each(|node| deploy(&mut cluster, Request::RemoveNode { node: node.to_owned() }));
+    deploy(&mut cluster, apply(app("wiki", 1)));
+    complete(&mut cluster, "wiki");
+
+    let node = cluster.join("new", resources(4_000, 4_096), Default::default());
+    cluster.run(A_WHILE);
+    let agent = cluster.agents.get_mut(&node).expect("it joined");
+    agent.facts.volumes.room = Bytes(6 << 30);
+    let (session, report) = (agent.session.expect("it is connected"), agent.facts.volumes.clone());
+    cluster.step(Input::Volumes { node, session, report });
+    deploy(&mut cluster, Request::RaiseFeatureLevel { offered: LATEST });
+    let (app, generation) = (cluster.app("wiki"), cluster.generation("wiki"));
+    let request = Request::CompleteStoredApp { app, generation, folders: vec!["/data".to_owned()] };
+    refuse(&mut cluster, request, "may need that disk space first");
+    assert_eq!(cluster.running(app), []);
 }

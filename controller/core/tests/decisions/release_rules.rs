@@ -36,7 +36,7 @@ fn revisions(cluster: &TestCluster, name: &str) -> Vec<u32> {
 }
 
 fn revise(roll_back_to: Option<u32>) -> Request {
-    Request::Revise { tenant: "default".to_owned(), name: "web".to_owned(), roll_back_to }
+    Request::Revise { tenant: "default".to_owned(), name: "web".to_owned(), roll_back_to, folders: Default::default() }
 }
 
 #[track_caller]

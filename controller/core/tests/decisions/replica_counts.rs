@@ -70,7 +70,12 @@ fn a_volume_with_one_writer_never_gets_the_scaled_number() {
     let refused = refusal(cluster, without_replicas(db("two")));
     assert!(refused.contains("3 replicas of `bellows scale`") && !refused.contains("shared"), "{refused}");
 
-    cluster.accept(Request::Revise { tenant: "default".to_owned(), name: "db".to_owned(), roll_back_to: Some(1) });
+    cluster.accept(Request::Revise {
+        tenant: "default".to_owned(),
+        name: "db".to_owned(),
+        roll_back_to: Some(1),
+        folders: Default::default(),
+    });
     assert_eq!(wanted(cluster, "db"), 1);
     for request in [scale("db", 2), apply(AppSpec { scale: Scale::Fixed { replicas: 2 }, ..db("one") })] {
         let refused = refusal(cluster, request);
@@ -112,6 +117,11 @@ fn a_stored_app_with_such_rules_still_scales_and_rolls_back() {
 
     cluster.accept(scale("db", 3));
     cluster.accept(apply(two.with_image("two")));
-    cluster.accept(Request::Revise { tenant: "default".to_owned(), name: "db".to_owned(), roll_back_to: Some(2) });
+    cluster.accept(Request::Revise {
+        tenant: "default".to_owned(),
+        name: "db".to_owned(),
+        roll_back_to: Some(2),
+        folders: Default::default(),
+    });
     assert!(current(cluster, "db").spread.is_some());
 }

@@ -24,7 +24,7 @@ pub fn at_level(level: u32) -> TestCluster {
 }
 
 pub fn revise(roll_back_to: Option<u32>) -> Request {
-    Request::Revise { tenant: "default".to_owned(), name: "web".to_owned(), roll_back_to }
+    Request::Revise { tenant: "default".to_owned(), name: "web".to_owned(), roll_back_to, folders: Default::default() }
 }
 
 pub fn current<'c>(cluster: &'c TestCluster, name: &str) -> &'c AppSpec {

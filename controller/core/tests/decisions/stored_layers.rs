@@ -5,7 +5,7 @@ use bellows_core::input::{ImageReport, Input, Request};
 use bellows_core::model::command::NodeState;
 use bellows_core::rules::Rules;
 use bellows_core::task::{Task, TaskResult};
-use bellows_types::app::docker::BASE_IMAGE_LABEL;
+use bellows_types::app::docker::{BASE_IMAGE_LABEL, MOUNT_LAYERS_LABEL};
 use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::feature_level::LATEST;
 use bellows_types::report::ShutdownProgress;
@@ -24,15 +24,19 @@ fn service() -> AppSpec {
     })
 }
 
-/// Returns the node of the service, whose agent has reported its layer.
 fn cluster() -> (TestCluster, NodeId) {
+    cluster_with(service())
+}
+
+/// Returns the node of the service, whose agent has reported its layer.
+fn cluster_with(service: AppSpec) -> (TestCluster, NodeId) {
     let mut cluster = TestCluster::with_rules(Config::default(), Rules::default());
     for name in ["n1", "n2"] {
         cluster.join(name, resources(4_000, 1_024), [("name".to_owned(), name.to_owned())].into());
     }
     cluster.run(A_WHILE);
     cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
-    deploy(&mut cluster, apply(service()));
+    deploy(&mut cluster, apply(service));
 
     let node = nodes(&cluster)[0];
     let part = cluster.core.model().apps[&cluster.app("blog")].current.spec.layer_spec().expect("it follows Docker");
@@ -140,7 +144,12 @@ fn a_restart_stops_the_replica_before_the_next_one_starts_on_its_node() {
         let before = cluster.running(cluster.app("blog"));
         cluster.accept(match is_one_replica {
             true => Request::RestartReplica { id: before[0] },
-            false => Request::Revise { tenant: "default".to_owned(), name: "blog".to_owned(), roll_back_to: None },
+            false => Request::Revise {
+                tenant: "default".to_owned(),
+                name: "blog".to_owned(),
+                roll_back_to: None,
+                folders: Default::default(),
+            },
         });
         for _ in 0..200 {
             cluster.run(Millis(100));
@@ -348,14 +357,25 @@ fn a_drain_moves_the_files_of_a_stopped_service() {
 }
 
 #[test]
-fn the_files_stay_when_a_mounted_folder_grows_into_the_image_or_changes_there() {
-    let (mut cluster, _) = cluster();
-    let base = service().template.main.image;
-    for built in ["built-1", "built-2"] {
-        let mut spec = service().with_image(built);
-        spec.labels.insert(BASE_IMAGE_LABEL.to_owned(), base.clone());
-        deploy(&mut cluster, apply(spec));
-        assert!(!is_deleted(&cluster));
+fn the_files_stay_however_the_mounted_folders_travel() {
+    let built = |version: &str| {
+        let mut spec = service().with_image("built");
+        spec.template.main.image_digest = format!("sha256:{}", version.repeat(64));
+        spec
+    };
+    let with_mounts = |version| {
+        let labels = [(BASE_IMAGE_LABEL.to_owned(), service().template.main.image)].into();
+        AppSpec { labels, ..built(version) }
+    };
+    // Version 0.4 has stored the last one.
+    for first in [service(), with_mounts("1"), built("1")] {
+        let (mut cluster, _) = cluster_with(first);
+        for spec in [with_mounts("1"), with_mounts("2"), service(), service(), with_mounts("3"), service()] {
+            deploy(&mut cluster, apply(spec));
+            assert!(!is_deleted(&cluster));
+        }
+        deploy(&mut cluster, apply(service().with_image("next")));
+        assert!(is_deleted(&cluster));
     }
 }
 
@@ -401,6 +421,7 @@ fn a_drain_stops_no_service_until_another_node_has_room_for_its_files() {
     set_disk(&mut cluster, home, 1_000, [(blog, Bytes(60 << 20))].into());
     set_disk(&mut cluster, other, 59, [].into());
     drain(&mut cluster, home);
+    cluster.run(Millis(400_000));
     assert_eq!((nodes(&cluster), cluster.tasks.len()), (vec![home], 0));
     let is_explained = |event: &bellows_core::effect::Event| event.reason.text.contains("too little disk space");
     assert!(cluster.events.iter().any(is_explained), "{:#?}", cluster.events);
@@ -408,4 +429,19 @@ fn a_drain_stops_no_service_until_another_node_has_room_for_its_files() {
     set_disk(&mut cluster, other, 61, [].into());
     assert_eq!(end_copy(&mut cluster, TaskResult::Done), other);
     assert_eq!(nodes(&cluster), [other]);
+}
+
+#[test]
+fn a_new_image_under_the_mounted_folders_gets_new_files() {
+    let (mut cluster, _) = cluster();
+    for (layers, is_new) in [(["base", "mount"], false), (["base", "edited"], false), (["next", "edited"], true)] {
+        let labels = [(BASE_IMAGE_LABEL, service().template.main.image), (MOUNT_LAYERS_LABEL, "1".to_owned())];
+        let labels = labels.map(|(key, value)| (key.to_owned(), value)).into();
+        let mut request = apply(AppSpec { labels, ..service().with_image(layers.concat()) });
+        if let Request::Apply { apps, .. } = &mut request {
+            apps[0].image.layers = layers.map(str::to_owned).into();
+        }
+        deploy(&mut cluster, request);
+        assert_eq!(is_deleted(&cluster), is_new);
+    }
 }

@@ -4,14 +4,21 @@ use serde::{Deserialize, Serialize};
 
 use super::validate::{Validator, number};
 use super::{AppKind, AppSpec, Scale, bounds};
+use crate::is_same_image;
 use crate::units::Millis;
 
 /// Limit of the ports that a spec or a report lists.
 pub const MAX_LISTED_PORTS: usize = 64;
 /// In a list of refused ports, it stands for every port.
 pub const ALL_PORTS: u16 = 0;
-/// Names the image onto which a service's large bind mounts are built. Its digest follows after a space, if it is known.
+/// Names the image onto which a service's large bind mounts are built.
 pub const BASE_IMAGE_LABEL: &str = "bellows-base-image";
+/// The number of image layers with those bind mounts.
+pub const MOUNT_LAYERS_LABEL: &str = "bellows-mount-layers";
+/// A checksum of the image layers below them. The controller sets it.
+pub const BASE_LAYERS_LABEL: &str = "bellows-base-layers";
+/// The name and the digest by which a service's stored layer is known, if they are not those of its image.
+const LAYER_IMAGE_LABEL: &str = "bellows-layer-image";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DockerRules {
@@ -90,10 +97,8 @@ impl AppSpec {
         let mut template = is_stored.then(|| template.clone())?;
         template.restarts = 0;
         let main = &mut template.main;
-        if let Some(base) = self.labels.get(BASE_IMAGE_LABEL) {
-            let (name, digest) = base.split_once(' ').unwrap_or((base, ""));
-            (main.image, main.image_digest) = (name.to_owned(), digest.to_owned());
-        }
+        let (name, digest) = self.layer_image();
+        (main.image, main.image_digest) = (name.to_owned(), digest.to_owned());
         main.image_manifests = Default::default();
         let mounts = &mut main.mounts;
         mounts.secrets.iter_mut().for_each(|secret| secret.fixed_version = 0);
@@ -103,12 +108,33 @@ impl AppSpec {
         Some(Self { template, ..Self::default() })
     }
 
-    /// Takes over the base image's digest, so that a service keeps its layer when a mounted folder grows into the image.
-    pub fn keep_base_image_of(&mut self, earlier: &Self) {
-        let Some(base) = self.labels.get_mut(BASE_IMAGE_LABEL) else { return };
-        let before = earlier.layer_spec().map(|part| part.template.main);
-        if let Some(before) = before.filter(|before| before.image == *base && !before.image_digest.is_empty()) {
-            *base = format!("{base} {}", before.image_digest);
+    /// Keeps the stored layer if the images differ only in the bind mounts that are built into them.
+    pub fn keep_layer_image_of(&mut self, earlier: &Self) {
+        self.labels.remove(LAYER_IMAGE_LABEL);
+        let is_stored = self.layer_spec().is_some() && earlier.layer_spec().is_some();
+        if is_stored && self.has_base_image_of(earlier) && self.layer_image() != earlier.layer_image() {
+            let (name, digest) = earlier.layer_image();
+            self.labels.insert(LAYER_IMAGE_LABEL.to_owned(), format!("{name} {digest}").trim_end().to_owned());
+        }
+    }
+
+    fn layer_image(&self) -> (&str, &str) {
+        match (self.labels.get(LAYER_IMAGE_LABEL), self.labels.get(BASE_IMAGE_LABEL)) {
+            (Some(label), _) => label.split_once(' ').unwrap_or((label, "")),
+            (None, Some(base)) => (base, self.labels.get(BASE_LAYERS_LABEL).map_or("", String::as_str)),
+            (None, None) => (&self.template.main.image, &self.template.main.image_digest),
+        }
+    }
+
+    /// Compares what both specs tell. Version 0.4 has recorded nothing about the image under the bind mounts.
+    fn has_base_image_of(&self, earlier: &Self) -> bool {
+        let (new, old) = (&self.template.main, &earlier.template.main);
+        let layers = self.labels.get(BASE_LAYERS_LABEL).zip(earlier.labels.get(BASE_LAYERS_LABEL));
+        match (self.labels.get(BASE_IMAGE_LABEL), earlier.labels.get(BASE_IMAGE_LABEL)) {
+            _ if layers.is_some_and(|(new, old)| new != old) => false,
+            (None, None) => (&new.image, &new.image_digest) == (&old.image, &old.image_digest),
+            (Some(base), None) => is_same_image(base, &old.image) || new.image == old.image,
+            (base, Some(old_base)) => is_same_image(base.unwrap_or(&new.image), old_base),
         }
     }
 

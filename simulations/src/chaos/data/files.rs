@@ -77,7 +77,7 @@ impl Simulation {
         let request = match self.data.random.below(10) {
             _ if is_down => Some(Request::Scale { tenant, name, replicas: 1, expected: None }),
             0..3 if completion(app).is_some() => completion(app),
-            0..3 => Some(Request::Revise { tenant, name, roll_back_to: None }),
+            0..3 => Some(Request::Revise { tenant, name, roll_back_to: None, folders: Default::default() }),
             3 => Some(Request::Scale { tenant, name, replicas: 0, expected: None }),
             4 => Some(Request::SetStopped { tenant, name, is_stopped: true }),
             5 => replica.map(|id| Request::RestartReplica { id }),
@@ -85,7 +85,7 @@ impl Simulation {
             _ if app.current.spec.template.like_docker.is_some() => {
                 node.filter(|_| !self.uncordon()).map(|node| self.drain_request(node))
             }
-            7 => Some(Request::Revise { tenant, name, roll_back_to: Some(0) }),
+            7 => Some(Request::Revise { tenant, name, roll_back_to: Some(0), folders: Default::default() }),
             _ => {
                 let mut request = Request::apply([spec(name, self.data.revision)]);
                 if let Request::Apply { apps, .. } = &mut request {
@@ -109,7 +109,7 @@ impl Simulation {
         }
         for app in apps.iter().filter(|app| matches!(app.rollout, RolloutPhase::Stopped(_))) {
             let (tenant, name) = (app.current.spec.tenant.clone(), app.current.spec.name.clone());
-            self.submit(Request::Revise { tenant, name, roll_back_to: None });
+            self.submit(Request::Revise { tenant, name, roll_back_to: None, folders: Default::default() });
         }
     }
 }

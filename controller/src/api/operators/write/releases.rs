@@ -97,13 +97,31 @@ impl Services {
         let ReviseRequest { tenant, app, idempotency_key, roll_back_to } = message;
         by.notes.detail(if roll_back_to.is_some() { "rollback" } else { "restart" });
         let (tenant, name) = by.app(tenant, app)?;
-        let request = Request::Revise { tenant: tenant.clone(), name: name.clone(), roll_back_to };
+        let folders = if roll_back_to.is_some() { self.folders_of_revisions(&tenant, &name).await? } else { [].into() };
+        let request = Request::Revise { tenant: tenant.clone(), name: name.clone(), roll_back_to, folders };
         if let Some(changed) = self.release(by, &idempotency_key, request).await?.apps.pop() {
             return Ok(changed);
         }
         // The request was repeated, so admission has only looked up the first reply.
         let app = self.find_app((tenant, name)).await?;
         Ok(AppChanged { changed: true, ..state_of(&app) })
+    }
+
+    /// Leaves out an image that no controller has, which must not prevent a rollback.
+    async fn folders_of_revisions(&self, tenant: &str, name: &str) -> Result<BTreeMap<String, Vec<String>>, Status> {
+        let (tenant, name) = (tenant.to_owned(), name.to_owned());
+        let read = move |core: &Core| {
+            let kept = core.view().find_app(&tenant, &name).into_iter().flat_map(App::history);
+            let images = kept.map(|revision| &revision.spec.template.main);
+            BTreeMap::from_iter(
+                images.map(|main| (main.image_digest.clone(), main.image_manifests.to_digests(&main.image_digest))),
+            )
+        };
+        let mut folders = BTreeMap::new();
+        for (digest, manifests) in self.driver.read(read).await? {
+            folders.extend(self.images.facts(&manifests).await.map(|facts| (digest, facts.folders)));
+        }
+        Ok(folders)
     }
 
     pub(crate) async fn promote(&self, by: &ApiCall, message: PromoteRequest) -> Result<AppChanged, Status> {

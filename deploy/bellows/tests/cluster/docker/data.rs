@@ -276,3 +276,36 @@ fn writable_folders_belong_to_the_user_that_the_service_becomes_and_a_large_one_
     }
     project.cluster.end();
 }
+
+#[test]
+fn a_folder_that_crosses_the_size_of_a_copy_changes_only_its_own_files() {
+    machine(&["busybox", "buildah", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let run = |line: &str| {
+        let output = project.command(line).output().expect("it was built");
+        assert!(output.status.success(), "{output:?}");
+    };
+    let build_base = |version: &str| {
+        project.write("web/version", version);
+        project.write("web/Dockerfile", "FROM scratch\nCOPY busybox /bin/sh\nCOPY busybox /bin/\nCOPY version /\n");
+        run("image build -t localhost/base web");
+    };
+    let service = "{image: localhost/base, init: true, command: busybox sleep 999, volumes: [./site:/site]}";
+    let volumes = "dir-site: {x-bellows: {size: 16Mi}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
+    let apply = |bytes: usize| {
+        project.write("site/page", &"x".repeat(bytes));
+        run("apply -f . --wait");
+        shell(cli, "shop-web", "busybox cat /version /own; busybox wc -c </site/page; echo -n own- >/own")
+    };
+    build_base("one-");
+    apply(400_000);
+    assert_eq!([apply(5), apply(400_000)], ["one-own-5\n", "one-own-400000\n"]);
+
+    build_base("two-");
+    assert!(apply(400_000).starts_with("two-400000"));
+    run("rollback shop-web --wait");
+    assert!(apply(400_000).starts_with("one-"));
+    project.cluster.end();
+}
