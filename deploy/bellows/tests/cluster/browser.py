@@ -194,7 +194,9 @@ def check_charts(browser: Browser, load: Load) -> None:
     browser.open(SHOP + "&tab=resources")
     drawn = until("the charts of resources", charts)
     check_axes(drawn, {"cpu": "m", "memory": " MiB"})
-    assert max(drawn["chart-memory"]["lines"]["reserved"]) >= 32 and max(drawn["chart-memory"]["lines"]["used"]) > 0
+    # A line has a gap where a node did not report in time.
+    memory = drawn["chart-memory"]["lines"]
+    assert max(filter(None, memory["reserved"])) >= 32 and max(filter(None, memory["used"])) > 0
 
 
 def check_axes(drawn: dict, units: dict[str, str]) -> None:
