@@ -157,11 +157,8 @@ fn unless_unmounted<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 impl LayerInUse {
     /// Returns whether all that the layer has accepted is on the disk now.
     fn flush(&self) -> bool {
-        let synced = self.mounted.sync();
-        synced
-            .inspect_err(
-                |error| tracing::error!(replica = ?self.replica, %error, "cannot write the files of a replica"),
-            )
-            .is_ok()
+        let Err(error) = self.mounted.sync() else { return true };
+        tracing::error!(replica = ?self.replica, %error, "cannot write the files of a replica");
+        false
     }
 }

@@ -113,6 +113,7 @@ pub(super) fn revise(
     let folders = folders.get(&spec.template.main.image_digest).filter(|_| ctx.view.model.group.stores_new_data());
     let kept = super::image_volumes::keep_in_rollback(&ctx.view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
     replace_despite_kept_files(&mut spec, kept.as_ref());
+    spec.keep_layer_image_of(app.active_specs());
     check_permitted(ctx, &spec)?;
     if let Some(problem) = ctx.view.model.lost_secrets(&spec).next() {
         return Err(Refusal::Conflict(problem));
@@ -165,7 +166,7 @@ fn complete(
     secrets.set_versions(&ctx.view, spec)?;
     image_defaults::follow_docker(spec, &app.image);
     image_defaults::note_base_layers(spec, &app.image);
-    current.into_iter().for_each(|current| spec.keep_layer_image_of(current));
+    spec.keep_layer_image_of(ctx.view.model.app_named(spec).into_iter().flat_map(App::active_specs));
     super::upgrade::check_fields(ctx.view.model, spec)?;
     let notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
     *spec = with_defaults(&ctx.view, std::mem::take(spec), app.default_memory);

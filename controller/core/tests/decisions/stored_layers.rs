@@ -5,7 +5,7 @@ use bellows_core::input::{ImageReport, Input, Request};
 use bellows_core::model::command::NodeState;
 use bellows_core::rules::Rules;
 use bellows_core::task::{Task, TaskResult};
-use bellows_types::app::docker::{BASE_IMAGE_LABEL, MOUNT_LAYERS_LABEL};
+use bellows_types::app::docker::BASE_IMAGE_LABEL;
 use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::feature_level::LATEST;
 use bellows_types::report::ShutdownProgress;
@@ -374,6 +374,12 @@ fn the_files_stay_however_the_mounted_folders_travel() {
             deploy(&mut cluster, apply(spec));
             assert!(!is_deleted(&cluster));
         }
+        // The file is reverted after a failed rollout.
+        for (spec, never_ready) in [(service().with_image("broken"), true), (service(), false)] {
+            cluster.agents.values_mut().for_each(|agent| agent.never_ready = never_ready);
+            deploy(&mut cluster, apply(spec));
+            assert!(!is_deleted(&cluster));
+        }
         deploy(&mut cluster, apply(service().with_image("next")));
         assert!(is_deleted(&cluster));
     }
@@ -435,7 +441,8 @@ fn a_drain_stops_no_service_until_another_node_has_room_for_its_files() {
 fn a_new_image_under_the_mounted_folders_gets_new_files() {
     let (mut cluster, _) = cluster();
     for (layers, is_new) in [(["base", "mount"], false), (["base", "edited"], false), (["next", "edited"], true)] {
-        let labels = [(BASE_IMAGE_LABEL, service().template.main.image), (MOUNT_LAYERS_LABEL, "1".to_owned())];
+        let labels =
+            [(BASE_IMAGE_LABEL, service().template.main.image), ("bellows-mount-layer-1", "/theme".to_owned())];
         let labels = labels.map(|(key, value)| (key.to_owned(), value)).into();
         let mut request = apply(AppSpec { labels, ..service().with_image(layers.concat()) });
         if let Request::Apply { apps, .. } = &mut request {
@@ -443,5 +450,21 @@ fn a_new_image_under_the_mounted_folders_gets_new_files() {
         }
         deploy(&mut cluster, request);
         assert_eq!(is_deleted(&cluster), is_new);
+    }
+}
+
+#[test]
+fn a_mount_in_the_image_is_refused_below_a_volume_that_would_hide_it() {
+    let (mut cluster, _) = cluster();
+    for (target, is_refused) in [("/data/theme", true), ("/theme", false)] {
+        let mut spec = service().with_image("built");
+        spec.template.main.image_digest = format!("sha256:{}", "1".repeat(64));
+        spec.labels.insert("bellows-mount-layer-1".to_owned(), target.to_owned());
+        let mut request = apply(spec);
+        if let Request::Apply { apps, .. } = &mut request {
+            apps[0].image.folders = vec!["/data".to_owned()];
+        }
+        let outcome = format!("{:?}", cluster.request(request));
+        assert_eq!(outcome.contains("would hide its changes"), is_refused, "{outcome}");
     }
 }

@@ -77,7 +77,7 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         return new_volume(draft, mount, source, target);
     }
     let working_folder = &draft.project.options.working_folder;
-    let context = context_folder(&draft.app, working_folder).filter(|_| draft.added_layers == 0);
+    let context = context_folder(&draft.app, working_folder).filter(|_| draft.added_layers.is_empty());
     let is_in_image = || is_copied_to(&draft.app, working_folder, source, target);
     let is_writable = !is_set(mount, "read_only")?;
     let key = volume_key(draft, mount, source)?;

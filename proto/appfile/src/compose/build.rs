@@ -68,7 +68,7 @@ pub fn add_image(draft: &mut AppDraft<'_>) -> ComposeResult {
 pub fn can_add_layer(draft: &AppDraft<'_>, source: &Path, target: &str) -> bool {
     let is_literal = |text: &str| !text.contains(|c: char| c.is_control() || "$*?[\\\"'".contains(c));
     let has_image = draft.app.scalar_at("image").is_some_and(|image| is_literal(image) && !image.contains(' '));
-    (has_image || draft.added_layers > 0)
+    (has_image || !draft.added_layers.is_empty())
         && is_literal(target)
         && is_literal(&source.file_name().unwrap_or_default().to_string_lossy())
 }
@@ -87,8 +87,8 @@ pub fn add_layer(draft: &mut AppDraft<'_>, mount: &Tree, source: &Path, target: 
             mount.holding(json!({ "context": folder, "dockerfile_inline": dockerfile, "always": true })),
         );
     }
-    draft.added_layers += 1;
-    let context = format!("mount{}", draft.added_layers);
+    draft.added_layers.push(target.to_owned());
+    let context = format!("mount{}", draft.added_layers.len());
     let before = draft.app.scalar_at("build.dockerfile_inline").unwrap_or_default();
     let chown = owner.map(|owner| format!("--chown={owner} ")).unwrap_or_default();
     let dockerfile = format!("{before}COPY --from={context} {chown}{}\n", json!([name, target]));

@@ -13,8 +13,8 @@ pub const MAX_LISTED_PORTS: usize = 64;
 pub const ALL_PORTS: u16 = 0;
 /// Names the image onto which a service's large bind mounts are built.
 pub const BASE_IMAGE_LABEL: &str = "bellows-base-image";
-/// The number of image layers with those bind mounts.
-pub const MOUNT_LAYERS_LABEL: &str = "bellows-mount-layers";
+/// With a number after it, names the target of one of those bind mounts. Each is one of the image's top layers.
+pub const MOUNT_LAYER_LABEL: &str = "bellows-mount-layer-";
 /// A checksum of the image layers below them. The controller sets it.
 pub const BASE_LAYERS_LABEL: &str = "bellows-base-layers";
 /// The name and the digest by which a service's stored layer is known, if they are not those of its image.
@@ -108,12 +108,12 @@ impl AppSpec {
         Some(Self { template, ..Self::default() })
     }
 
-    /// Keeps the stored layer if the images differ only in the bind mounts that are built into them.
-    pub fn keep_layer_image_of(&mut self, earlier: &Self) {
+    /// Takes over the stored layer of a running revision whose image differs only in the bind mounts built into it.
+    pub fn keep_layer_image_of<'a>(&mut self, running: impl IntoIterator<Item = &'a Self>) {
         self.labels.remove(LAYER_IMAGE_LABEL);
-        let is_stored = self.layer_spec().is_some() && earlier.layer_spec().is_some();
-        if is_stored && self.has_base_image_of(earlier) && self.layer_image() != earlier.layer_image() {
-            let (name, digest) = earlier.layer_image();
+        let mut stored = running.into_iter().filter(|one| one.layer_spec().is_some() && self.layer_spec().is_some());
+        let image = stored.find(|one| self.has_base_image_of(one)).map(Self::layer_image);
+        if let Some((name, digest)) = image.filter(|image| *image != self.layer_image()) {
             self.labels.insert(LAYER_IMAGE_LABEL.to_owned(), format!("{name} {digest}").trim_end().to_owned());
         }
     }
@@ -129,13 +129,21 @@ impl AppSpec {
     /// Compares what both specs tell. Version 0.4 has recorded nothing about the image under the bind mounts.
     fn has_base_image_of(&self, earlier: &Self) -> bool {
         let (new, old) = (&self.template.main, &earlier.template.main);
+        if (&new.image, &new.image_digest) == (&old.image, &old.image_digest) {
+            return true;
+        }
         let layers = self.labels.get(BASE_LAYERS_LABEL).zip(earlier.labels.get(BASE_LAYERS_LABEL));
         match (self.labels.get(BASE_IMAGE_LABEL), earlier.labels.get(BASE_IMAGE_LABEL)) {
-            _ if layers.is_some_and(|(new, old)| new != old) => false,
-            (None, None) => (&new.image, &new.image_digest) == (&old.image, &old.image_digest),
+            _ if let Some((new, old)) = layers => new == old,
+            (None, None) => false,
             (Some(base), None) => is_same_image(base, &old.image) || new.image == old.image,
             (base, Some(old_base)) => is_same_image(base.unwrap_or(&new.image), old_base),
         }
+    }
+
+    /// Returns the targets of the bind mounts that are built into its image.
+    pub fn mounts_in_image(&self) -> impl Iterator<Item = &str> {
+        self.labels.iter().filter(|(key, _)| key.starts_with(MOUNT_LAYER_LABEL)).map(|(_, target)| target.as_str())
     }
 
     /// Returns whether replicas of both specs use the same stored layer.
