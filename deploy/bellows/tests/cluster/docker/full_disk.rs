@@ -46,10 +46,15 @@ fn a_full_disk_refuses_writes_instead_of_losing_them_and_the_service_recovers() 
     until_shown(cli, &["apps"], "free space on its node's disk");
     assert_eq!(run("busybox sync /large && busybox rm /large && echo written"), "written\n");
 
-    // Another program does, while a write is pending.
+    // Another program does, between two rounds of the agent and while a write is pending.
+    assert_eq!(run("busybox sync -f /"), "");
+    eventually(|| (disk.free_mib() > 80).then_some(()).ok_or("the deleted file still has its space".to_owned()));
     until_free("-gt 10000");
+    let agent = Pid::from_raw(cluster.agents[0].pid().cast_signed());
     assert_eq!(run("busybox seq 500000 >/pending"), "");
+    kill(agent, Signal::SIGSTOP).expect("it runs");
     disk.fill();
+    kill(agent, Signal::SIGCONT).expect("it runs");
     until_free("-eq 0");
     assert!(run("echo late >/refused").contains("No space left"));
     assert_eq!(run("busybox sync /pending && echo written"), "written\n");
@@ -59,7 +64,6 @@ fn a_full_disk_refuses_writes_instead_of_losing_them_and_the_service_recovers() 
 
     // The agent does not notice it in time.
     until_free("-gt 10000");
-    let agent = Pid::from_raw(cluster.agents[0].pid().cast_signed());
     let program = cluster.replica_processes().programs[0].process.pid.to_string();
     kill(agent, Signal::SIGSTOP).expect("it runs");
     disk.fill();

@@ -24,6 +24,11 @@ impl SmallDisk {
         std::io::copy(&mut std::io::repeat(0), &mut file).expect_err("the disk is small");
     }
 
+    pub fn free_mib(&self) -> u64 {
+        let disk = nix::sys::statvfs::statvfs(self.path()).expect("it is mounted");
+        (disk.blocks_available() * disk.fragment_size()) >> 20
+    }
+
     pub fn free(&self) {
         fs::remove_file(self.path().join("filler")).expect("it was filled");
     }
