@@ -82,11 +82,11 @@ pub async fn provide_images(
             }
         }
         named.names.retain(|name| options.flags.build || named.build.always || find(name).is_none());
-        let stored = named.names.iter().map(|name| find(name).filter(|image| image.source.is_empty()));
-        let stored = stored.map(|image| image.map(|image| image.digest.clone()));
-        let is_automatic = !options.flags.build && !options.pull;
-        named.unchanged = stored.reduce(|one, other| one.filter(|one| other.as_ref() == Some(one))).flatten();
-        named.unchanged.take_if(|_| !is_automatic);
+        if !options.flags.build && !options.pull {
+            let loaded = |name: &String| find(name).filter(|image| image.source.is_empty()).map(|image| &image.digest);
+            let first = named.names.first().and_then(loaded);
+            named.unchanged = first.filter(|_| named.names.iter().all(|name| loaded(name) == first)).cloned();
+        }
     }
     let builds = with_bases_first(builds, options.pull);
     let mut planned = Vec::new();

@@ -52,8 +52,8 @@ pub struct NamedBuild {
     pub flags: Vec<String>,
     /// Empty: those of the cluster.
     pub targets: Vec<BuildTarget>,
-    /// The digest that all names have, if nobody has asked for this build. That result is not stored again, because
-    /// storing an image lets it replace the one that a rollback has restored.
+    /// The digest that all names have, if `apply` has neither `--build` nor `--pull`. That result is not stored again,
+    /// because storing an image lets it replace the one that a rollback has restored.
     pub unchanged: Option<String>,
 }
 

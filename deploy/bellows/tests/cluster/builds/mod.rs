@@ -80,6 +80,12 @@ impl BuildProject {
     }
 
     #[track_caller]
+    pub fn must(&self, line: &str) {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+
+    #[track_caller]
     fn json(&self, line: &str) -> Value {
         json_of(&self.run(line))
     }

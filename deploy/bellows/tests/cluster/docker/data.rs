@@ -248,15 +248,11 @@ fn writable_folders_belong_to_the_user_that_the_service_becomes_and_a_large_one_
     machine(&["busybox", "buildah", "mkfs.ext4"]);
     let project = BuildProject::new();
     let cli = &project.cluster.dev.cli;
-    let run = |line: &str| {
-        let output = project.command(line).output().expect("it was built");
-        assert!(output.status.success(), "{output:?}");
-    };
     project.write(
         "web/Dockerfile",
         "FROM scratch\nCOPY busybox /bin/sh\nCOPY busybox /bin/\nCOPY --chown=33:33 busybox /www/\nVOLUME /www\n",
     );
-    run("image build -t localhost/base web");
+    project.must("image build -t localhost/base web");
     let mounts = "[./themes:/www/themes, ./conf:/conf, ./cache:/cache]";
     let service = format!("{{image: localhost/base, init: true, command: busybox sleep 999, volumes: {mounts}}}");
     let volumes = ["dir-themes", "dir-conf", "dir-cache", "web--www"]
@@ -269,7 +265,7 @@ fn writable_folders_belong_to_the_user_that_the_service_becomes_and_a_large_one_
     // The folder is small at first, and then travels in the image.
     for (size, expected) in [(1, "-"), (300 << 10, "--"), (301 << 10, "---")] {
         project.write("themes/a", &"a".repeat(size));
-        run("apply -f . --wait");
+        project.must("apply -f . --wait");
         let script = "echo -n - >>/notes; busybox stat -c %u /www/themes /conf /cache; busybox stat -c %s /www/themes/a; \
                       busybox cat /notes";
         assert_eq!(shell(cli, "shop-web", script), format!("33\n0\n82\n{size}\n{expected}"));
@@ -282,21 +278,17 @@ fn a_folder_that_crosses_the_size_of_a_copy_changes_only_its_own_files() {
     machine(&["busybox", "buildah", "mkfs.ext4"]);
     let project = BuildProject::new();
     let cli = &project.cluster.dev.cli;
-    let run = |line: &str| {
-        let output = project.command(line).output().expect("it was built");
-        assert!(output.status.success(), "{output:?}");
-    };
     let build_base = |version: &str| {
         project.write("web/version", version);
         project.write("web/Dockerfile", "FROM scratch\nCOPY busybox /bin/sh\nCOPY busybox /bin/\nCOPY version /\n");
-        run("image build -t localhost/base web");
+        project.must("image build -t localhost/base web");
     };
     let service = "{image: localhost/base, init: true, command: busybox sleep 999, volumes: [./site:/site]}";
     let volumes = "dir-site: {x-bellows: {size: 16Mi}}";
     project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
     let apply = |bytes: usize| {
         project.write("site/page", &"x".repeat(bytes));
-        run("apply -f . --wait");
+        project.must("apply -f . --wait");
         shell(cli, "shop-web", "busybox cat /version /own; busybox wc -c </site/page; echo -n own- >/own")
     };
     build_base("one-");
@@ -305,7 +297,7 @@ fn a_folder_that_crosses_the_size_of_a_copy_changes_only_its_own_files() {
 
     build_base("two-");
     assert!(apply(400_000).starts_with("two-400000"));
-    run("rollback shop-web --wait");
+    project.must("rollback shop-web --wait");
     assert!(apply(400_000).starts_with("one-"));
     project.cluster.end();
 }
