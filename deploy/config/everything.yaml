@@ -139,13 +139,15 @@ files:
   - {path: /etc/web.conf, content: "workers 2\nlog off\n", mode: "0440", owner: www-data}
   - {path: /etc/web.key, base64: /wAB}
   - {path: /etc/web.d, entries: [{path: log.conf, content: "log off", mode: "0444"}]}
+  - {path: /srv/model, packed_file: "sha256:0a1b"}     # what a `from` above 250 KiB becomes
+  - {path: /srv/site, packed_folder: "sha256:2c3d"}
 secrets:
   - api-key                             # /run/secrets/api-key
   - {name: tls-key, file: tls.key, signal: HUP}
   - {name: db-password, env: DB_PASSWORD}
   - {name: db-password, env: DB_URL, template: "postgres://web:{secret:url}@db/web"}
 # A shared volume keeps all replicas on its node, so `apply` refuses it together with `spread` and `max_per_node` above.
-volumes: [{name: cache, path: /var/cache/web, size: 1Gi, shared: true, read_only: true, copy: false, on_new_image: update}]
+volumes: [{name: cache, path: /var/cache/web, size: 1Gi, shared: true, read_only: true, copy: false, owner: www-data, on_new_image: update}]
 host_folders: [{source: /srv/media, path: /media, writable: false}]
 tmpfs: [{path: /tmp, size: 16Mi}]
 disposable: [/var/cache/pages]

@@ -17,6 +17,8 @@ pub enum MountSource {
     File(MountedFile),
     /// Read-only, and kept in memory. Later mounts may lie below it.
     Folder(MountedFolder),
+    /// Read-only, and kept on disk. A folder must have the mount points of later mounts.
+    Packed(PackedFiles),
     /// A folder in memory with these names and files, which [`crate::Runtime::replace_secret`] can change.
     Secrets(Vec<(String, MountedFile)>),
     /// The file of a [`crate::volume`].
@@ -41,6 +43,17 @@ pub struct VolumeMountOptions {
     pub no_copy: bool,
     /// Other apps use the volume too. While it is empty, it keeps the owner and mode that an earlier container gave it.
     pub shared: bool,
+    /// The user and group who get the empty volume in any case.
+    pub owner: Option<(u16, u16)>,
+}
+
+/// The file or folder `/file` of an unpacked image, all of which belongs to root.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PackedFiles {
+    pub root: PathBuf,
+    pub is_folder: bool,
+    /// User and group in the container, of all files.
+    pub owner: (u16, u16),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,9 +113,11 @@ pub(crate) const SINGLE_FILE: &CStr = c"file";
 impl MountSource {
     pub(crate) fn attach_mode(&self) -> AttachMode {
         match self {
-            Self::File(_) => AttachMode::SingleFile,
+            Self::File(_) | Self::Packed(PackedFiles { is_folder: false, .. }) => AttachMode::SingleFile,
             Self::Folder(_) | Self::Volume(_, VolumeMountOptions { read_only: true, .. }) => AttachMode::ThenReadOnly,
-            Self::Volume(..) | Self::Secrets(_) | Self::HostFolder { .. } | Self::Tmpfs { .. } => AttachMode::Whole,
+            Self::Packed(_) | Self::Volume(..) | Self::Secrets(_) | Self::HostFolder { .. } | Self::Tmpfs { .. } => {
+                AttachMode::Whole
+            }
         }
     }
 }

@@ -68,7 +68,7 @@ impl AgentCore {
             Record::Bookings(bookings) => self.bookings = bookings,
             Record::TenantLimits(table) => self.tenant_limits = table,
             Record::Spec { digest, run } => {
-                self.specs.insert(digest, run);
+                self.specs.insert(digest, *run);
             }
             Record::Ordered { replica, app, revision, digest, reason, order, predecessor } => {
                 let spec = self.specs.get(&digest).cloned().unwrap_or_default();

@@ -45,7 +45,7 @@ impl AgentCore {
 
     fn pull_allowed_images(&mut self) {
         let digests: BTreeSet<SpecDigest> = self.demand.allowances.values().map(|allowance| allowance.digest).collect();
-        let images = digests.iter().filter_map(|digest| Some(self.specs.get(digest)?.image.clone()));
+        let images = digests.iter().filter_map(|digest| self.specs.get(digest)).flat_map(RunSpec::images).cloned();
         for image in images.collect::<Vec<_>>() {
             if !matches!(self.images.get(&image), Some(ImageState::Pulling | ImageState::Ready)) {
                 self.begin_pull(image);
@@ -88,7 +88,7 @@ impl AgentCore {
             (Some(since), DisconnectPolicy::StopAfter(delay)) => since + delay <= now,
             _ => false,
         };
-        let image_ready = self.images.get(&spec.image) == Some(&ImageState::Ready);
+        let image_ready = self.missing_image(spec).is_none();
 
         // The leader counts measured memory when it orders a replica. Here it is not asked, so the agent must.
         let mut reserved = self.reserved();

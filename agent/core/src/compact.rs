@@ -9,7 +9,9 @@ impl AgentCore {
     /// Returns the records that a compacted journal begins with.
     pub fn records(&self) -> Vec<Record> {
         let mut records = vec![Record::Fence(self.leadership), Record::Boot(self.boot.clone())];
-        records.extend(self.specs.iter().map(|(digest, run)| Record::Spec { digest: *digest, run: run.clone() }));
+        records.extend(
+            self.specs.iter().map(|(digest, run)| Record::Spec { digest: *digest, run: Box::new(run.clone()) }),
+        );
         records.extend((!self.bookings.is_empty()).then(|| Record::Bookings(self.bookings.clone())));
         records.extend((!self.tenant_limits.0.is_empty()).then(|| Record::TenantLimits(self.tenant_limits.clone())));
         for replica in self.replicas.values() {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::core::AgentCore;
 use crate::effect::Effect;
 use crate::ids::ReplicaId;
+use crate::input::RunSpec;
 use crate::replica::{ManagedReplica, Phase};
 use crate::report::{ExitStatus, Reason, RejectedOrder, RejectionCause};
 use crate::units::Timestamp;
@@ -17,14 +18,25 @@ pub(crate) enum ImageState {
     RetryAt(Timestamp),
 }
 
+impl RunSpec {
+    pub(crate) fn images(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.image).chain(&self.packed_files)
+    }
+}
+
 impl AgentCore {
+    /// Returns the first image that a launch lacks. A replica's images are pulled one after the other.
+    pub(crate) fn missing_image<'s>(&self, spec: &'s RunSpec) -> Option<&'s String> {
+        spec.images().find(|image| self.images.get(*image) != Some(&ImageState::Ready))
+    }
+
     /// Returns the images of replicas, allowances and running pulls. Any other image is pulled again before its next use, so it may be deleted.
     pub fn release_unused_images(&mut self) -> BTreeSet<String> {
         let allowed = self.demand.allowances.values().filter_map(|allowance| self.specs.get(&allowance.digest));
-        let mut used: BTreeSet<String> = allowed.map(|spec| spec.image.clone()).collect();
+        let mut used: BTreeSet<String> = allowed.flat_map(RunSpec::images).cloned().collect();
         // The files of a replica include those of its image.
         let users = self.replicas.values().filter(|replica| replica.is_live() || replica.observed.keeps_files);
-        used.extend(users.map(|replica| replica.spec.image.clone()));
+        used.extend(users.flat_map(|replica| replica.spec.images()).cloned());
         self.images.retain(|image, state| *state == ImageState::Pulling || used.contains(image));
         used.extend(self.images.keys().cloned());
         used
@@ -36,9 +48,8 @@ impl AgentCore {
             replica.observed.phase = Phase::Pulling;
             self.unreported.insert(id);
         }
-        if !under_way {
-            let image = replica.spec.image.clone();
-            self.begin_pull(image);
+        if let Some(image) = self.missing_image(&self.replicas[&id].spec).filter(|_| !under_way) {
+            self.begin_pull(image.clone());
         }
     }
 
@@ -71,7 +82,7 @@ impl AgentCore {
     fn waiting_for(&self, image: &str) -> Vec<ReplicaId> {
         let waits = |r: &&ManagedReplica| {
             let not_launched = matches!(r.observed.phase, Phase::New | Phase::Pulling | Phase::BackingOff { .. });
-            not_launched && r.spec.image == image
+            not_launched && r.spec.images().any(|own| own == image)
         };
         self.replicas.values().filter(waits).map(|r| r.id).collect()
     }

@@ -228,6 +228,9 @@ pub struct RunSpec {
     /// Manifest digest of the image.
     #[serde(rename = "image")]
     pub image: String,
+    /// Manifest digests of the images with its large files.
+    #[serde(rename = "packed_files", default, skip_serializing_if = "Vec::is_empty")]
+    pub packed_files: Vec<String>,
     /// The reservation.
     #[serde(rename = "resources")]
     pub resources: Resources,

@@ -24,7 +24,7 @@ pub enum Record {
         #[serde(rename = "digest")]
         digest: SpecDigest,
         #[serde(rename = "run")]
-        run: RunSpec,
+        run: Box<RunSpec>,
     },
     /// The leader's latest list.
     #[serde(rename = "Bookings")]

@@ -50,7 +50,7 @@ impl AgentCore {
     pub(crate) fn learn_specs(&mut self, specs: Vec<(SpecDigest, RunSpec)>) {
         for (digest, run) in specs {
             if !self.specs.contains_key(&digest) {
-                self.persist(Record::Spec { digest, run: run.clone() });
+                self.persist(Record::Spec { digest, run: Box::new(run.clone()) });
                 self.specs.insert(digest, run);
             }
         }

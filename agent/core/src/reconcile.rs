@@ -100,12 +100,13 @@ impl AgentCore {
     fn next_to_run(&self, now: Timestamp, replica: &ManagedReplica) -> NextAction {
         match replica.observed.phase {
             Phase::BackingOff { until } if now < until => NextAction::WaitUntil(until),
-            Phase::New | Phase::Pulling | Phase::BackingOff { .. } => match self.images.get(&replica.spec.image) {
-                Some(ImageState::Ready) => NextAction::Launch,
-                Some(ImageState::RetryAt(at)) if now < *at => NextAction::WaitUntil(*at),
-                Some(ImageState::Pulling) => NextAction::Pull { under_way: true },
-                Some(ImageState::RetryAt(_)) | None => NextAction::Pull { under_way: false },
-            },
+            Phase::New | Phase::Pulling | Phase::BackingOff { .. } => {
+                let Some(image) = self.missing_image(&replica.spec) else { return NextAction::Launch };
+                match self.images.get(image) {
+                    Some(ImageState::RetryAt(at)) if now < *at => NextAction::WaitUntil(*at),
+                    state => NextAction::Pull { under_way: state == Some(&ImageState::Pulling) },
+                }
+            }
             Phase::Running if replica.spec.once == Some(SingleRun::Interactive) && replica.observed.commands == 0 => {
                 let until = replica.observed.started_at.max(replica.observed.command_ended_at) + UNUSED_RUN_TIME;
                 if now < until { NextAction::WaitUntil(until) } else { NextAction::StopUnusedRun }

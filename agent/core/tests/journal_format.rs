@@ -24,6 +24,7 @@ fn check(what: &str) -> Option<Check> {
 
 fn spec() -> RunSpec {
     RunSpec {
+        packed_files: Vec::new(),
         image: "sha256:ab".to_owned(),
         resources: Resources { cpu: CpuMilli(250), memory: Bytes(1_024) },
         ready_port: Some(80),
@@ -58,7 +59,7 @@ fn fence_and_boot() {
 #[test]
 fn specs() {
     check_line(
-        &Record::Spec { digest: DIGEST, run: spec() },
+        &Record::Spec { digest: DIGEST, run: Box::new(spec()) },
         concat!(
             r#"{"Spec":{"digest":[7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7],"#,
             r#""run":{"image":"sha256:ab","resources":{"cpu":250,"memory":1024},"ready_port":80,"stop_grace":10000,"#,

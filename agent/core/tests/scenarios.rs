@@ -44,6 +44,7 @@ scenario!(clock_jumps);
 scenario!(no_capacity);
 scenario!(kernel_limits);
 scenario!(no_image);
+scenario!(packed_files);
 scenario!(stop_overtakes_start);
 scenario!(duplicate_orders);
 scenario!(demand);

@@ -1,7 +1,7 @@
 //! Adds an app's files, secrets and volumes to its containers, and updates secrets while these run.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,10 +12,12 @@ use bellows_proto::types::folder_entry::Content;
 use bellows_proto::types::{AppSpec, FileMount, FolderEntry, OnNewImage, SecretMount, VolumeMount};
 use bellows_registry::blocking;
 use bellows_runtime::mount_spec::{
-    ContainerMount, MountSource, MountedEntry, MountedEntryKind, MountedFile, MountedFolder, VolumeMountOptions,
+    ContainerMount, MountSource, MountedEntry, MountedEntryKind, MountedFile, MountedFolder, PackedFiles,
+    VolumeMountOptions,
 };
-use bellows_runtime::volume::{OpenVolume, SourceFolder, owner_in_image};
+use bellows_runtime::volume::{OpenVolume, SourceFolder, writer_of};
 use bellows_runtime::{ContainerId, ContainerSpec};
+use bellows_types::app::files::PACKED_PATH;
 use bellows_types::app::mounts::{SECRETS_FOLDER, fill_template};
 use bellows_types::error_chain;
 use nix::sys::signal::Signal;
@@ -62,20 +64,29 @@ impl ReplicaMounts {
         for volume in &mounts.volumes {
             let (file, mount) =
                 self.volumes.claim(replica, &app.tenant, volume).map_err(|error| failed(volume, &error))?;
+            let chosen = Some(&*volume.owner).filter(|name| !name.is_empty()).map(owner).transpose()?;
+            let writer = |(uid, gid): (u32, u32)| match chosen {
+                Some((uid, gid)) => Ok((uid.into(), gid.into())),
+                None => writer_of(&image.root, Path::new(&volume.path), (uid, gid)),
+            };
             if let Some(source) = mounts.files.iter().find(|file| is_source(file, volume)) {
-                let (entries, (uid, gid)) = (folder_entries(source), owner(&source.owner)?);
-                let updated = writer(image, volume, (uid.into(), gid.into()))
-                    .and_then(|owner| mount.update_from(SourceFolder::Entries(&entries), &app.name, owner));
+                let ((uid, gid), packed) = (owner(&source.owner)?, self.packed_root(source)?);
+                let entries = folder_entries(source);
+                let folder = match &packed {
+                    Some(root) => SourceFolder::Image { root, id: &source.packed, path: Path::new(PACKED_PATH) },
+                    None => SourceFolder::Entries(&entries),
+                };
+                let updated = writer((uid.into(), gid.into())).and_then(|to| mount.update_from(folder, &app.name, to));
                 updated.map_err(|error| failed(volume, &error))?;
             }
-            follow_image(&mount, volume, app, image, user)?;
-            let options =
-                VolumeMountOptions { read_only: volume.read_only, no_copy: volume.no_copy, shared: volume.shared };
+            follow_image(&mount, volume, app, image, || writer(user))?;
+            let &VolumeMount { read_only, no_copy, shared, .. } = volume;
+            let options = VolumeMountOptions { read_only, no_copy, shared, owner: chosen };
             add(&volume.path, MountSource::Volume(file, options));
             mounted.push(mount);
         }
         for file in mounts.files.iter().filter(|file| !mounts.volumes.iter().any(|volume| is_source(file, volume))) {
-            add(&file.path, file_source(file, owner(&file.owner)?));
+            add(&file.path, file_source(file, self.packed_root(file)?, owner(&file.owner)?));
         }
         mounts.host_folders.iter().for_each(|folder| {
             add(&folder.path, MountSource::HostFolder { path: (&folder.source).into(), writable: folder.writable })
@@ -92,6 +103,13 @@ impl ReplicaMounts {
         // Folders come before what is mounted in them.
         spec.mounts.sort_by(|a, b| a.target.cmp(&b.target));
         Ok(mounted)
+    }
+
+    /// Returns the unpacked image that has the content of a large mount.
+    fn packed_root(&self, file: &FileMount) -> Result<Option<PathBuf>, LaunchFailure> {
+        let image = Some(&file.packed).filter(|digest| !digest.is_empty()).map(|digest| self.images.ready(digest));
+        let image = image.transpose().map_err(|error| format!("the files for {}: {}", file.path, error_chain(&error)));
+        Ok(image.map_err(LaunchFailure::Transient)?.map(|image| image.root.clone()))
     }
 
     /// Adds the secrets that are variables. Blocks.
@@ -162,25 +180,19 @@ fn failed(volume: &VolumeMount, error: &(dyn std::error::Error + 'static)) -> La
     LaunchFailure::Transient(format!("volume {}: {}", volume.name, error_chain(error)))
 }
 
-/// Returns the owner of a volume that follows a folder. Root can write there in any case, but the user that it becomes cannot.
-fn writer(image: &Image, volume: &VolumeMount, user: (u32, u32)) -> std::io::Result<(u32, u32)> {
-    let of_image = if user.0 == 0 { owner_in_image(&image.root, Path::new(&volume.path))? } else { None };
-    Ok(of_image.unwrap_or(user))
-}
-
-/// Carries out `on_new_image`. `user` gets a volume that is filled now.
+/// Carries out `on_new_image`. `writer` returns who gets a volume that is filled now.
 fn follow_image(
     mount: &OpenVolume,
     volume: &VolumeMount,
     app: &AppSpec,
     image: &Image,
-    user: (u32, u32),
+    writer: impl FnOnce() -> std::io::Result<(u32, u32)>,
 ) -> Result<(), LaunchFailure> {
     let (root, id, path) = (&*image.root, &*image.digest.to_string(), Path::new(&volume.path));
     let would_hide = match volume.on_new_image() {
         OnNewImage::Unspecified => Ok(false),
         OnNewImage::Stop => mount.hides_files_of(root, id, path),
-        OnNewImage::Update => writer(image, volume, user)
+        OnNewImage::Update => writer()
             .and_then(|owner| mount.update_from(SourceFolder::Image { root, id, path }, &app.name, owner))
             .map(|()| false),
     };
@@ -194,7 +206,10 @@ fn follow_image(
     )))
 }
 
-fn file_source(file: &FileMount, owner: (u16, u16)) -> MountSource {
+fn file_source(file: &FileMount, packed: Option<PathBuf>, owner: (u16, u16)) -> MountSource {
+    if let Some(root) = packed {
+        return MountSource::Packed(PackedFiles { root, is_folder: file.folder.is_some(), owner });
+    }
     if file.folder.is_some() {
         return MountSource::Folder(MountedFolder { entries: folder_entries(file), owner });
     }

@@ -228,14 +228,14 @@ fn verify(line: &[u8], number: usize) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bellows_agent_core::{Fence, RunSpec, SpecDigest};
+    use bellows_agent_core::{Fence, SpecDigest};
     use bellows_proto::types::AppSpec;
     use bellows_types::capacity::AppBooking;
     use bellows_types::tenant_limits::TenantLimitsTable;
 
     fn records() -> Vec<Record> {
         let fence = |term| Record::Fence(Fence { incarnation: 1, term }.into());
-        let spec = Record::Spec { digest: SpecDigest([7; 32]), run: RunSpec::default() };
+        let spec = Record::Spec { digest: SpecDigest([7; 32]), run: Box::default() };
         vec![fence(1), spec, fence(2)]
     }
 

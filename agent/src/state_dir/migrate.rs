@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn a_spec_record_gets_its_tenant_and_memory_limit() {
         let spec = AppSpec { tenant: "shop".to_owned(), memory_limit_bytes: Some(9), ..AppSpec::default() };
-        let record = Record::Spec { digest: SpecDigest([7; 32]), run: RunSpec::default() };
+        let record = Record::Spec { digest: SpecDigest([7; 32]), run: Box::default() };
         let restored = SpecStore::default().restore(record, Some(hex::encode(spec.encode_to_vec())));
         let Record::Spec { run, .. } = restored else { panic!("{restored:?}") };
         assert_eq!((&*run.memory.tenant, run.memory.limit), ("shop", Some(Bytes(9))));

@@ -64,8 +64,10 @@ pub(crate) fn own_manifest(app: &types::AppSpec) -> &str {
 
 /// Extracts what the agent's decisions need; the whole spec is kept for the launch.
 pub(crate) fn run_spec(spec: &types::AppSpec) -> RunSpec {
+    let files = spec.mounts.iter().flat_map(|mounts| &mounts.files);
     RunSpec {
         image: own_manifest(spec).to_owned(),
+        packed_files: files.filter(|file| !file.packed.is_empty()).map(|file| file.packed.clone()).collect(),
         resources: spec.resources.into(),
         ready_port: spec.ports.first().and_then(|port| u16::try_from(port.port).ok()),
         stop_grace: Millis(spec.stop_grace_ms),

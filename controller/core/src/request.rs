@@ -288,9 +288,6 @@ pub struct ImageFacts {
     pub timing: CheckTiming,
     /// The folders of `VOLUME`, sorted.
     pub folders: Vec<String>,
-    /// The digests of its uncompressed layers, from the bottom.
-    #[serde(default)]
-    pub layers: Vec<String>,
 }
 
 /// What a file says about the volumes for its image's `VOLUME`s.

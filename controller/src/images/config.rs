@@ -38,7 +38,6 @@ pub(super) fn read_facts(config: &[u8]) -> ImageFacts {
         check: check_program(config),
         timing: check_timing(&config["Healthcheck"]),
         folders: paths.into_iter().take(MAX_FOLDERS).collect(),
-        layers: serde_json::from_value(whole["rootfs"]["diff_ids"].clone()).unwrap_or_default(),
     }
 }
 

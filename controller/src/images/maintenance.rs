@@ -10,8 +10,8 @@ use bellows_image::{Digest, GcPolicy, GcReport};
 use bellows_proto::node::{PruneCall, VerifyCall};
 use bellows_proto::operator::StoreReports;
 use bellows_proto::types::StoreReport;
-use bellows_types::image_name::short_name;
-use bellows_types::{Architecture, Millis, NodeId};
+use bellows_types::image_name::{is_packed_files_name, short_name};
+use bellows_types::{Architecture, Millis, NodeId, Timestamp};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tonic::Status;
@@ -124,11 +124,12 @@ impl ImageService {
         }
     }
 
-    /// Removes unused pulled images of this age, and all blobs that no image needs. Loaded images stay: they may exist nowhere else.
+    /// Removes unused pulled images of this age, unused packed files, and all blobs that no image needs.
+    /// Loaded images stay: they may exist nowhere else.
     async fn collect(&self, by: &ApiCall, age: Millis) -> Result<GcReport, Status> {
         let _exclusive = self.gc_lock.write().await;
         let now = self.clock.now();
-        let unused = self.driver.read(move |core| unused_names(core, |pulled| now - pulled >= age));
+        let unused = self.driver.read(move |core| unused_names(core, now, age));
         for name in unused.await?.into_iter().filter(|_| self.driver.leads()) {
             self.commit(by, Request::RemoveImage { name }).await?;
         }
@@ -194,7 +195,7 @@ async fn ask_node(calls: &CallHub, name: String, node: NodeId, call: CallBody) -
 }
 
 /// A name that a revision has stays even if it means another digest by now, because it records the revision's registry.
-fn unused_names(core: &Core, is_old: impl Fn(bellows_types::Timestamp) -> bool) -> Vec<String> {
+fn unused_names(core: &Core, now: Timestamp, age: Millis) -> Vec<String> {
     let model = core.model();
     let digests = model.used_images();
     let names: BTreeSet<&str> = model
@@ -203,7 +204,10 @@ fn unused_names(core: &Core, is_old: impl Fn(bellows_types::Timestamp) -> bool) 
         .flat_map(|app| app.revisions())
         .map(|revision| short_name(&revision.spec.template.main.image))
         .collect();
-    let old = model.images.iter().filter(|(_, image)| image.is_pulled() && is_old(image.at));
+    let old = model.images.iter().filter(|(key, image)| match is_packed_files_name(model.split_owner(key).1) {
+        true => now - image.at >= age.min(MIN_AGE),
+        false => image.is_pulled() && now - image.at >= age,
+    });
     old.filter(|(name, image)| {
         !image.manifest_digests().any(|digest| digests.contains(digest))
             && !names.contains(short_name(model.split_owner(name).1))

@@ -6,13 +6,11 @@ use std::time::{Duration, Instant};
 
 use bellows_core::Core;
 use bellows_core::input::{ImageFacts, Request};
-use bellows_core::model::App;
 use bellows_core::model::apply::nearest;
 use bellows_core::model::disk_quota::PlannedImage;
 use bellows_image::Digest;
 use bellows_proto::types::RegistryEndpoint;
 use bellows_registry::{ImageReference, RegistryError};
-use bellows_types::app::docker::BASE_IMAGE_LABEL;
 use bellows_types::image_name::NOT_BUILT;
 use bellows_types::{AppSpec, Architecture, Bytes, ImageManifests, ManifestDigests, is_same_image};
 use tokio::time::timeout;
@@ -55,16 +53,13 @@ struct WantedImage {
     name: String,
     /// Empty unless the client has chosen one.
     digest: String,
-    /// What the file names, if bind mounts are built onto that.
-    base: Option<String>,
 }
 
 impl WantedImage {
     fn of(spec: &AppSpec) -> Self {
         let AppSpec { tenant, name, .. } = spec;
         let bellows_types::app::ContainerTemplate { image, image_digest, .. } = &spec.template.main;
-        let base = spec.labels.get(BASE_IMAGE_LABEL).cloned();
-        Self { tenant: tenant.clone(), app: name.clone(), name: image.clone(), digest: image_digest.clone(), base }
+        Self { tenant: tenant.clone(), app: name.clone(), name: image.clone(), digest: image_digest.clone() }
     }
 }
 
@@ -340,11 +335,7 @@ fn look_up(core: &Core, wanted: &WantedImage) -> (TenantImage, KnownImage) {
     // Two images can have the same digest, and differ in another architecture.
     let by_name = (!wanted.digest.is_empty()).then(|| core.model().find_image(tenant, &wanted.name)).flatten();
     let record = by_name.filter(|(_, image)| image.digest == wanted.digest).or_else(|| image.find(core.model()));
-    let has_base = |app: &&App| {
-        let bases = app.current.spec.labels.get(BASE_IMAGE_LABEL).zip(wanted.base.as_ref());
-        bases.is_none_or(|(running, named)| is_same_image(running, named))
-    };
-    if let Some(restored) = app.filter(has_base).and_then(|app| core.model().restored_image(app, &wanted.name))
+    if let Some(restored) = app.and_then(|app| core.model().restored_image(app, &wanted.name))
         && let Some((_, named)) = core.model().find_image(tenant, &wanted.name).filter(|(_, named)| !named.is_pulled())
         && named.digest != restored.image_digest
         // For an app with `build`, the client sends the digest that the name means, also if it has built nothing.

@@ -47,7 +47,9 @@ pub fn apps(documents: &[YamlNode], tenant: &str, problems: &mut Problems<'_>) -
     let (mut apps, mut names) = (Vec::new(), BTreeSet::new());
     for node in documents {
         let field = Field { node, path: String::new() };
-        let Some(DeclaredApp { mut spec, mut build }) = FORMAT.with(|format| format.read(&field, problems)) else {
+        let Some(DeclaredApp { mut spec, mut build, large_files }) =
+            FORMAT.with(|format| format.read(&field, problems))
+        else {
             continue;
         };
         if spec.tenant.is_empty() {
@@ -68,7 +70,7 @@ pub fn apps(documents: &[YamlNode], tenant: &str, problems: &mut Problems<'_>) -
                 spec.image = ImageBuild::default_image(&spec.tenant, &spec.name);
             }
         }
-        apps.push(DeclaredApp { spec, build });
+        apps.push(DeclaredApp { spec, build, large_files });
     }
     apps
 }
@@ -93,6 +95,7 @@ fn format() -> ValueFormat<DeclaredApp> {
     jobs::add_fields(&mut app);
     let mut app = app.inside(|declared: &mut DeclaredApp| &mut declared.spec);
     image_build::add_fields(&mut app);
+    super::files::add_field(&mut app);
     app.print_style(print::DOCUMENT);
     app.print_order(|_| field_names().collect());
     app.build()

@@ -10,33 +10,68 @@ use serde_json::json;
 
 use super::block::{Block, Problems};
 use super::block_format::BlockFormat;
-use super::collections::styled_list;
+use super::collections::{long_list, styled_list};
 use super::container::user;
-use super::file_sources::{self, EXECUTABLE_MODE, FILE_MODE, as_text};
+use super::file_sources::{self, EXECUTABLE_MODE, FILE_MODE, FileSource, MAX_BYTES, as_text, content_bytes};
 use super::scalars::{NOT_BLANK, boolean, expect, non_empty_text, read_text, scalar, text};
 use super::value_format::ValueFormat;
-use super::{print, schema};
+use super::{DeclaredApp, print, schema};
 
 pub const PATH: &str = "Path in the replica";
 pub const OWNER: &str = "Owner of the file [default: the app's user]";
-const SOURCES: [&str; 4] = ["content", "from", "base64", "entries"];
+const SOURCES: [&str; 6] = ["content", "from", "base64", "entries", "packed_file", "packed_folder"];
 
-/// An item as it is written. The spec has only the content, so the other two fields are never printed.
+/// An item as it is written. The spec has only the content, so the other fields are never printed.
 #[derive(Clone, Default)]
 struct FileItem {
     mount: FileMount,
     from: String,
     is_binary: bool,
+    /// What `from` names.
+    source: Option<FileSource>,
 }
 
-pub fn file() -> ValueFormat<FileMount> {
+pub fn add_field(app: &mut BlockFormat<DeclaredApp>) {
+    let items = |app: &DeclaredApp| {
+        let files = app.spec.mounts.iter().flat_map(|mounts| &mounts.files);
+        Some(files.map(|mount| FileItem { mount: mount.clone(), ..FileItem::default() }).collect::<Vec<_>>())
+    };
+    app.mapped_field(
+        "files",
+        long_list("a list of files", file()),
+        move |app| items(app).filter(|all| !all.is_empty()),
+        set_files,
+    )
+    .describe("Read-only files and folders. A folder at the path of a volume is written into that volume");
+}
+
+/// The app has the content of the sources that fit into it, in their order.
+fn set_files(app: &mut DeclaredApp, items: Vec<FileItem>) {
+    let written = items.iter().filter(|item| item.source.is_none());
+    let mut bytes: usize = written.map(|item| content_bytes(&item.mount)).sum();
+    for FileItem { mut mount, source, .. } in items {
+        if let Some(source) = source {
+            if bytes + content_bytes(&mount) > MAX_BYTES {
+                file_sources::leave_to_pack(&mut mount);
+            }
+            bytes += content_bytes(&mount);
+            app.large_files.extend((!mount.packed.is_empty()).then_some(source));
+        }
+        app.spec.mounts.get_or_insert_default().files.push(mount);
+    }
+}
+
+fn file() -> ValueFormat<FileItem> {
     let mut block = BlockFormat::<FileItem>::new("fields, for example {path: /etc/nginx/nginx.conf, from: nginx.conf}");
     block.field("path", path(), |item| &mut item.mount.path).required("/etc/app.conf").describe(PATH);
     block
         .mapped_field(
             "content",
             scalar().map_printed(|text, _| print::text_lines(text)),
-            |FileItem { mount, .. }| (mount.data.is_empty() && mount.folder.is_none()).then(|| mount.content.clone()),
+            |FileItem { mount, .. }| {
+                (mount.data.is_empty() && mount.folder.is_none() && mount.packed.is_empty())
+                    .then(|| mount.content.clone())
+            },
             |item, text| item.mount.content = text,
         )
         .describe("Its text");
@@ -61,20 +96,44 @@ pub fn file() -> ValueFormat<FileMount> {
         .omit_zero()
         .describe("Its bytes");
     block
-        .field("entries", folder().optional(), |item| &mut item.mount.folder)
+        .mapped_field(
+            "entries",
+            folder(),
+            |item| item.mount.folder.clone().filter(|_| item.mount.packed.is_empty()),
+            |item, folder| item.mount.folder = Some(folder),
+        )
         .describe("Content of a folder; each folder comes before what it contains");
+    add_packed_field(&mut block, "packed_file", None);
+    add_packed_field(&mut block, "packed_folder", Some(Folder::default()));
     block.rule(complete);
     block.print_style(print::ITEM_LINES);
     block.print_order(|_| vec!["mode", "owner", "content"]);
     block
         .build()
-        .convert(|item| item.mount, |mount: &FileMount| FileItem { mount: mount.clone(), ..FileItem::default() })
         .with_schema(json!({ "oneOf": schema::each_required(&SOURCES) }))
         .named("File", "A read-only file or folder; a change is a new revision")
 }
 
+fn add_packed_field(block: &mut BlockFormat<FileItem>, name: &'static str, folder: Option<Folder>) {
+    let is_folder = folder.is_some();
+    let get = move |FileItem { mount, .. }: &FileItem| {
+        Some(mount.packed.clone()).filter(|digest| !digest.is_empty() && mount.folder.is_some() == is_folder)
+    };
+    let set = move |item: &mut FileItem, digest| {
+        item.mount.packed = digest;
+        item.mount.folder.clone_from(&folder);
+    };
+    block
+        .mapped_field(name, non_empty_text(NOT_BLANK), get, set)
+        .describe("Digest under which `bellows apply` has stored a large `from`, as `bellows get` prints it");
+}
+
 /// Reads the source, and sets the mode that depends on it.
-fn complete(FileItem { mount, from, is_binary }: &mut FileItem, block: &Block<'_>, problems: &mut Problems<'_>) {
+fn complete(
+    FileItem { mount, from, is_binary, source }: &mut FileItem,
+    block: &Block<'_>,
+    problems: &mut Problems<'_>,
+) {
     if block.count(&SOURCES) != 1 {
         block.reject::<()>(problems, "needs exactly one of `content`, `from`, `base64` and `entries`");
     }
@@ -90,11 +149,12 @@ fn complete(FileItem { mount, from, is_binary }: &mut FileItem, block: &Block<'_
             "`from` needs the files of your machine; use `content`, `base64` or `entries`, or `bellows apply`";
         return problems.add(block.position_of("from"), &block.path_of("from"), message);
     }
-    let source = problems.folder().join(from);
-    match file_sources::read(&source, &mount.path, *is_binary) {
+    let local = FileSource { source: problems.folder().join(from), target: mount.path.clone(), is_binary: *is_binary };
+    let local = source.insert(local);
+    match local.read() {
         Ok(read) => *mount = FileMount { mode: declared_mode.unwrap_or(read.mode), owner: mount.owner.clone(), ..read },
         Err(error) => {
-            let message = format!("cannot read {}: {error}", source.display());
+            let message = format!("cannot read {}: {error}", local.source.display());
             problems.add(block.position_of("from"), &block.path_of("from"), message);
         }
     }

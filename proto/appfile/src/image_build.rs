@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bellows_types::Architecture;
+use bellows_types::image_name::BUILT_PREFIX;
 use serde_json::{Value, json};
 
 use super::DeclaredApp;
@@ -59,7 +60,7 @@ pub enum BuildNetwork {
 impl ImageBuild {
     /// Returns the image name of an app that has `build` and no `image`. No registry accepts a name that starts with `_`.
     pub fn default_image(tenant: &str, app: &str) -> String {
-        format!("_built/{tenant}/{app}")
+        format!("{BUILT_PREFIX}{tenant}/{app}")
     }
 
     /// Returns whether a context is a URL or a Git address, and not a folder.

@@ -81,6 +81,7 @@ mod tests;
 use bellows_proto::types::AppSpec;
 
 pub use block::Problem;
+pub use file_sources::{FileSource, SourceContent, SourceEntry};
 pub use image_build::{BuildNetwork, BuildSecret, ImageBuild};
 pub use pools::parse_pools;
 pub use print::changed_fields;
@@ -92,6 +93,8 @@ pub use schema::AppSchema;
 pub struct DeclaredApp {
     pub spec: AppSpec,
     pub build: Option<ImageBuild>,
+    /// The sources of the `files` that are too large for the spec.
+    pub large_files: Vec<FileSource>,
 }
 
 impl DeclaredApp {
@@ -150,7 +153,7 @@ fn parse_with(mut problems: block::Problems<'_>, text: &str, tenant: &str) -> Re
 
 /// Prints a spec as an app file that means the same. What the controller has added is in comments.
 pub fn to_app_file(spec: &AppSpec) -> String {
-    DeclaredApp { spec: spec.clone(), build: None }.to_app_file()
+    DeclaredApp { spec: spec.clone(), ..DeclaredApp::default() }.to_app_file()
 }
 
 /// Returns the JSON Schema of one document of an app file.

@@ -1,4 +1,4 @@
-//! `files`, `secrets`, `volumes`, `host_folders`, `tmpfs` and `disposable`.
+//! `secrets`, `volumes`, `host_folders`, `tmpfs` and `disposable`.
 
 use bellows_proto::types::{AppSpec, HostFolder, Mounts, OnNewImage, SecretMount, TmpfsMount, VolumeMount};
 use bellows_types::app::bounds;
@@ -9,7 +9,7 @@ use super::block::{Block, Problems};
 use super::block_format::BlockFormat;
 use super::collections::long_list;
 use super::container::user;
-use super::files::{OWNER, PATH, file, mode, path};
+use super::files::{OWNER, PATH, mode, path};
 use super::scalars::{NOT_BLANK, boolean, expect, keyword, name, non_empty_text, size, text};
 use super::value_format::ValueFormat;
 use super::yaml::YamlValue;
@@ -17,8 +17,6 @@ use super::yaml::YamlValue;
 const SECRET_MODE: u32 = 0o400;
 
 pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
-    app.field("files", long_list("a list of files", file()), |app| &mut mounts(app).files)
-        .describe("Read-only files and folders. A folder at the path of a volume is written into that volume");
     app.field("secrets", long_list("a list, for example [db-password]", secret()), |app| &mut mounts(app).secrets)
         .describe("Secrets, as files in /run/secrets or as variables");
     app.field("volumes", long_list("a list of volumes", volume()), |app| &mut mounts(app).volumes)
@@ -124,6 +122,9 @@ fn volume() -> ValueFormat<VolumeMount> {
     block
         .field("copy", boolean().convert(|copy| !copy, |no_copy| !no_copy), |volume| &mut volume.no_copy)
         .describe("Whether an empty volume gets the files that the image has at `path` [default: true]");
+    block
+        .field("owner", user(), |volume| &mut volume.owner)
+        .describe("User who gets the volume while it is empty [default: a user who can write there]");
     let choices = [("keep", OnNewImage::Unspecified), ("stop", OnNewImage::Stop), ("update", OnNewImage::Update)];
     block
         .field("on_new_image", keyword(&choices.map(|(word, choice)| (word, i32::from(choice)))), |volume| &mut volume.on_new_image)

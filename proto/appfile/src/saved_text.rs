@@ -1,6 +1,6 @@
 //! Reads text as editors and shells save it: with a byte order mark, in UTF-16, or with the line ends of Windows.
 
-use encoding_rs::UTF_8;
+use encoding_rs::{Encoding, UTF_8};
 
 /// Returns the text without a byte order mark, which UTF-16 must have. `None` for binary data and for other encodings.
 pub fn decode(bytes: &[u8]) -> Option<String> {
@@ -19,22 +19,32 @@ pub fn secret_value(text: &str) -> &str {
     if line.contains('\n') { text } else { line }
 }
 
-/// Returns the bytes for a file at `path` in a replica.
-///
+/// Returns whether [`for_replica`] can change a file whose first three bytes are `start`.
+pub fn may_change(start: &[u8], path: &str) -> bool {
+    Encoding::for_bom(start).is_some() || has_unix_lines(start, path)
+}
+
 /// Shells and cron take a carriage return for a part of the command. Other files keep theirs, because some formats require it.
+fn has_unix_lines(start: &[u8], path: &str) -> bool {
+    is_for_cron(path) || start.starts_with(b"#!") || path.ends_with(".sh") || path.ends_with(".env")
+}
+
+fn is_for_cron(path: &str) -> bool {
+    ["/etc/cron", "/var/spool/cron/"].iter().any(|place| path.starts_with(place))
+}
+
+/// Returns the bytes for a file at `path` in a replica.
 pub fn for_replica(bytes: Vec<u8>, path: &str) -> Vec<u8> {
-    const CRON_PLACES: [&str; 2] = ["/etc/cron", "/var/spool/cron/"];
     let Some(mut text) = decode(&bytes) else { return bytes };
     // An XML file names its encoding itself.
     if text.starts_with("<?xml") {
         return bytes;
     }
-    let is_for_cron = CRON_PLACES.iter().any(|place| path.starts_with(place));
-    if is_for_cron || text.starts_with("#!") || path.ends_with(".sh") || path.ends_with(".env") {
+    if has_unix_lines(text.as_bytes(), path) {
         text = text.replace("\r\n", "\n");
     }
     // Debian's cron ignores a file whose last line has no end.
-    if is_for_cron && !text.is_empty() && !text.ends_with('\n') {
+    if is_for_cron(path) && !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');
     }
     text.into_bytes()

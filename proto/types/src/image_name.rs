@@ -3,6 +3,20 @@
 /// Replaces the digest of an image that the client has still to build. Only a dry run accepts it.
 pub const NOT_BUILT: &str = "(not built yet)";
 
+/// Begins the names that `bellows apply` chooses. No registry accepts such a name.
+pub const BUILT_PREFIX: &str = "_built/";
+/// No app can have this name.
+const PACKED_FOLDER: &str = "/_files/";
+
+/// Returns the name of the image with the large files of a mount. `checksum` covers their names, modes and contents.
+pub fn packed_files_name(tenant: &str, checksum: &str) -> String {
+    format!("{BUILT_PREFIX}{tenant}{PACKED_FOLDER}{checksum}")
+}
+
+pub fn is_packed_files_name(name: &str) -> bool {
+    name.starts_with(BUILT_PREFIX) && name.contains(PACKED_FOLDER)
+}
+
 /// Returns whether two names mean the same image, as in Docker and Podman: `docker.io/library/nginx:latest` and `nginx` do.
 pub fn is_same_image(one: &str, other: &str) -> bool {
     short_name(one) == short_name(other)

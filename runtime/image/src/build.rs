@@ -6,10 +6,12 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Component, Path, PathBuf};
 
+use digest_io::HashWriter;
 use oci_spec::image::{
     Arch, ConfigBuilder, ImageConfiguration, ImageConfigurationBuilder, MediaType, Os, RootFsBuilder,
 };
 use serde_json::Value;
+use sha2::Sha256;
 use tar::{EntryType, Header};
 
 use super::blobs::copy_hashed;
@@ -17,9 +19,10 @@ use super::digest::Digest;
 use super::docker::{descriptor, manifest};
 use super::elf;
 use super::error::{Error, Result, io_error};
-use super::metadata::{self, THIS_ARCHITECTURE};
+use super::load::LoadedImage;
+use super::metadata::{self, ARCHITECTURES, THIS_ARCHITECTURE};
 use super::store::{Store, check_name};
-use super::verify::verify_layers;
+use super::verify::{ImageTotals, verify_layers};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
@@ -72,13 +75,27 @@ impl Store {
     /// Builds an image, stores it under `name` and returns its digest.
     pub fn build(&self, name: &str, files: &[FileSpec], config: &BuildConfig) -> Result<Digest> {
         check_name(name)?;
+        let digest = self.build_unnamed(files, 0, config, THIS_ARCHITECTURE)?.digest;
+        self.register(name, &digest).map(|()| digest)
+    }
+
+    /// Builds an image that has no program, so that every node can unpack it. `modified` is the Unix time of all files.
+    pub fn pack_files(&self, files: &[FileSpec], modified: u64) -> Result<LoadedImage> {
+        let labels = [(metadata::FILES_LABEL.to_owned(), String::new())].into();
+        self.build_unnamed(files, modified, &BuildConfig { labels, ..BuildConfig::default() }, ARCHITECTURES[0])
+    }
+
+    fn build_unnamed(
+        &self,
+        files: &[FileSpec],
+        modified: u64,
+        config: &BuildConfig,
+        architecture: &'static str,
+    ) -> Result<LoadedImage> {
         let staging = self.staging()?;
-        let archive = staging.path().join("layer.tar");
-        write_layer(&archive, files)?;
-        let mut reader = File::open(&archive).map_err(io_error("open", &archive))?;
         let layer = staging.path().join("layer");
-        let (layer_digest, layer_bytes) = copy_hashed(&mut reader, &layer, "the layer", self.limits().blob_bytes)?;
-        let config = config_json(config, &layer_digest);
+        let (layer_digest, layer_bytes) = write_layer(&layer, files, modified)?;
+        let config = config_json(config, &layer_digest, architecture);
         let manifest = manifest(
             descriptor(MediaType::ImageConfig, &Digest::of(&config), config.len() as u64),
             vec![descriptor(MediaType::ImageLayer, &layer_digest, layer_bytes)],
@@ -93,17 +110,26 @@ impl Store {
         let digest = Digest::of(&manifest);
         // Finds files that changed while they were packed, and paths that are not allowed in layers.
         let parsed = metadata::parse_manifest(digest, &manifest, self.limits())?;
-        verify_layers(&parsed, manifest.len() as u64, &config, self.limits(), None, |_| {
+        let totals = verify_layers(&parsed, manifest.len() as u64, &config, self.limits(), None, |_| {
             let layer = staging.path().join("layer");
             File::open(&layer).map_err(io_error("open", layer))
         })?;
         self.publish_blobs(blobs)?;
-        self.register(name, &digest)?;
-        Ok(digest)
+        let ImageTotals { layers, bytes, unpacked_bytes, inodes } = totals;
+        Ok(LoadedImage {
+            digest,
+            architecture,
+            others: Vec::new(),
+            names: Vec::new(),
+            layers,
+            bytes,
+            unpacked_bytes,
+            inodes,
+        })
     }
 }
 
-fn config_json(config: &BuildConfig, layer: &Digest) -> Vec<u8> {
+fn config_json(config: &BuildConfig, layer: &Digest, architecture: &str) -> Vec<u8> {
     let run = ConfigBuilder::default()
         .entrypoint(config.entrypoint.clone())
         .cmd(config.cmd.clone())
@@ -117,7 +143,7 @@ fn config_json(config: &BuildConfig, layer: &Digest) -> Vec<u8> {
         .expect("no field of a config is required");
     let rootfs = RootFsBuilder::default().typ("layers").diff_ids(vec![layer.to_string()]).build();
     let image: ImageConfiguration = ImageConfigurationBuilder::default()
-        .architecture(Arch::from(THIS_ARCHITECTURE))
+        .architecture(Arch::from(architecture))
         .os(Os::Linux)
         .config(run)
         .rootfs(rootfs.expect("no field of a rootfs is required"))
@@ -139,9 +165,10 @@ fn sorted(value: Value) -> Value {
     }
 }
 
-fn write_layer(archive: &Path, files: &[FileSpec]) -> Result<()> {
-    let writer = File::create_new(archive).map_err(io_error("create", archive))?;
-    let mut builder = tar::Builder::new(io::BufWriter::new(writer));
+/// Returns the digest and the size of the archive.
+fn write_layer(archive: &Path, files: &[FileSpec], modified: u64) -> Result<(Digest, u64)> {
+    let file = File::create_new(archive).map_err(io_error("create", archive))?;
+    let mut builder = tar::Builder::new(HashWriter::<Sha256, _>::new(io::BufWriter::with_capacity(1 << 20, &file)));
     let mut members: BTreeMap<PathBuf, &FileSpec> = BTreeMap::new();
     let mut folders = BTreeSet::new();
     for file in files {
@@ -150,13 +177,14 @@ fn write_layer(archive: &Path, files: &[FileSpec]) -> Result<()> {
         members.insert(path, file);
     }
     for folder in folders.iter().filter(|folder| !members.contains_key(*folder)) {
-        append(&mut builder, folder, &mut header(EntryType::Directory, 0o755, 0), &mut io::empty(), archive)?;
+        append(&mut builder, folder, &mut header(EntryType::Directory, 0o755, 0, modified), &mut io::empty(), archive)?;
     }
     for (path, file) in &members {
-        append_file(&mut builder, path, file, archive)?;
+        append_file(&mut builder, path, file, modified, archive)?;
     }
-    let mut writer = builder.into_inner().map_err(io_error("write", archive))?;
-    writer.flush().map_err(io_error("write", archive))
+    let (hash, mut writer) = builder.into_inner().map_err(io_error("write", archive))?.into_parts();
+    let written = writer.flush().and_then(|()| file.sync_all()).and_then(|()| file.metadata());
+    Ok((Digest::finish(hash), written.map_err(io_error("write", archive))?.len()))
 }
 
 /// Returns the path relative to the image's root. Refuses `.` and `..`.
@@ -167,10 +195,20 @@ fn relative(path: &Path) -> Result<PathBuf> {
     if inside.as_os_str().is_empty() || inside.components().any(|part| !matches!(part, Component::Normal(_))) {
         return Err(refused("its path in the image has `..` or names the root; write it out"));
     }
+    if inside.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".wh.")) {
+        return Err(refused("in an image, a name that begins with `.wh.` deletes a file; rename it"));
+    }
     Ok(inside.to_owned())
 }
 
-fn append_file(builder: &mut tar::Builder<impl Write>, path: &Path, file: &FileSpec, archive: &Path) -> Result<()> {
+fn append_file(
+    builder: &mut tar::Builder<impl Write>,
+    path: &Path,
+    file: &FileSpec,
+    modified: u64,
+    archive: &Path,
+) -> Result<()> {
+    let header = |kind, mode, bytes| header(kind, mode, bytes, modified);
     match &file.content {
         Content::Folder => {
             append(builder, path, &mut header(EntryType::Directory, file.mode, 0), &mut io::empty(), archive)
@@ -216,14 +254,14 @@ fn append(
     builder.append_data(header, path, content).map_err(io_error("pack to", archive))
 }
 
-/// Creates a header with owner root and time 0, for reproducible digests.
-fn header(kind: EntryType, mode: u32, bytes: u64) -> Header {
+/// Creates a header with owner root, for reproducible digests.
+fn header(kind: EntryType, mode: u32, bytes: u64, modified: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_mode(mode & 0o7777);
     header.set_uid(0);
     header.set_gid(0);
-    header.set_mtime(0);
+    header.set_mtime(modified);
     header.set_size(bytes);
     header
 }

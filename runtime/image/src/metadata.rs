@@ -187,11 +187,15 @@ pub(super) fn architecture_of(
     accepted: &[&'static str],
 ) -> Result<&'static str> {
     let (os, architecture) = (config.os().to_string(), config.architecture().to_string());
-    let found = accepted.iter().find(|name| os == "linux" && **name == architecture);
+    let is_for_all = config.get_config_annotation(FILES_LABEL).is_some();
+    let found = accepted.iter().find(|name| is_for_all || (os == "linux" && **name == architecture));
     found.copied().ok_or_else(|| {
         unusable(image, format!("it is for {os}/{architecture}; build or save it for {}", platforms(accepted)))
     })
 }
+
+/// Marks an image that has only the files of a mount.
+pub(super) const FILES_LABEL: &str = "bellows.packed-files";
 
 /// Returns `linux/amd64 or linux/arm64`.
 pub(super) fn platforms(architectures: &[&str]) -> String {

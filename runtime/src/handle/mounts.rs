@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::fchown;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, openat, openat2};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, openat, openat2};
 use rustix::io::Errno;
 use rustix::mount::MountAttrFlags;
 
@@ -14,7 +14,8 @@ use super::record::ContainerRecord;
 use super::slots::Slot;
 use super::{Error, Runtime};
 use crate::kernel::mount::{self, FsOption, MountAttributes};
-use crate::mount_spec::{ContainerMount, MountSource, MountedFile, SINGLE_FILE, VolumeMountOptions};
+use crate::kernel::namespace;
+use crate::mount_spec::{ContainerMount, MountSource, MountedFile, PackedFiles, SINGLE_FILE, VolumeMountOptions};
 use crate::mounted_folder;
 use crate::spec::{ContainerId, ContainerSpec};
 use crate::volume::OpenVolume;
@@ -86,6 +87,7 @@ fn create(
         propagation: libc::MS_PRIVATE,
         ..Default::default()
     };
+    let owner_map;
     let tree = match source {
         MountSource::File(file) => {
             let folder = tmpfs(UNLIMITED, "755", (0, 0))?;
@@ -98,6 +100,14 @@ fn create(
             let tree = tmpfs(UNLIMITED, "755", owner)?;
             mounted_folder::fill(&tree, &folder.entries, owner)?;
             tree
+        }
+        MountSource::Packed(packed) => {
+            let [user, group] =
+                [packed.owner.0, packed.owner.1].map(|id| format!("0 {} 1", slot.first_id + u32::from(id)));
+            owner_map = namespace::user_namespace_with_maps([&user, &group])?;
+            attributes.userns = Some(owner_map.as_fd());
+            attributes.set |= libc::MOUNT_ATTR_RDONLY;
+            open_packed(packed)?
         }
         MountSource::Secrets(files) => {
             let folder = tmpfs((files.len() as u64 + 1) << 20, "755", (0, slot.first_id))?;
@@ -127,6 +137,17 @@ fn create(
     changed
         .map(|()| tree)
         .map_err(|error| io::Error::other(format!("{error}; its file system must support id-mapped mounts")))
+}
+
+/// The image comes from a tenant, so a link in it must not lead to the node's files.
+fn open_packed(PackedFiles { root, is_folder, .. }: &PackedFiles) -> io::Result<OwnedFd> {
+    let root = rustix::fs::open(root, FOLDER, Mode::empty())?;
+    let found = rustix::fs::statat(&root, SINGLE_FILE, AtFlags::SYMLINK_NOFOLLOW)?;
+    match (FileType::from_raw_mode(found.st_mode), is_folder) {
+        (FileType::Directory, true) => mount::clone_mount(root.as_fd(), SINGLE_FILE),
+        (FileType::RegularFile, false) => mount::clone_mount(root.as_fd(), c""),
+        _ => Err(io::Error::other("its image was not packed for this mount; apply a file that has its source")),
+    }
 }
 
 fn open_volume(path: &Path, options: VolumeMountOptions, target: &Path, spec: &ContainerSpec) -> io::Result<OwnedFd> {

@@ -37,14 +37,17 @@ impl OpenVolume {
             return Ok(());
         }
         let source = if options.no_copy { None } else { image_folder(&spec.root, target)? };
+        let chosen = options.owner.map(|(user, group)| (user.into(), group.into()));
         match source {
             Some(source) if !is_empty(&source)? => {
                 let staged = self.stage_copy(&source, (!options.read_only).then_some(&spec.user));
-                staged.and(self.finish_copy()).map_err(explain)
+                staged.and(self.finish_copy()).map_err(explain)?
             }
-            _ if options.read_only => Ok(()),
-            source => self.set_owner(source.as_ref(), &spec.user, options.shared),
+            _ if options.read_only || (options.shared && !self.is_as_formatted()?) => return Ok(()),
+            Some(source) => self.take_attributes_of(&source, &spec.user)?,
+            None => self.give_to(writer_of(&spec.root, target, (spec.user.uid, spec.user.gid))?)?,
         }
+        chosen.map_or(Ok(()), |owner| self.give_to(owner))
     }
 
     /// The copy's top folder goes to `writer` if that user could not write there otherwise.
@@ -107,24 +110,39 @@ impl OpenVolume {
         Ok(folder)
     }
 
-    /// Sets the owner of a volume that stays empty. `source` is the image's empty folder.
-    fn set_owner(&self, source: Option<&OwnedFd>, user: &User, is_shared: bool) -> io::Result<()> {
-        let root = path_of(&self.root);
-        let before = fs::metadata(&root)?;
-        let is_as_formatted = (before.uid(), before.gid(), before.mode() & 0o7777) == (0, 0, 0o755);
-        if is_shared && !is_as_formatted {
+    fn is_as_formatted(&self) -> io::Result<bool> {
+        let root = fs::metadata(path_of(&self.root))?;
+        Ok((root.uid(), root.gid(), root.mode() & 0o7777) == (0, 0, 0o755))
+    }
+
+    /// `source` is the image's empty folder.
+    fn take_attributes_of(&self, source: &OwnedFd, user: &User) -> io::Result<()> {
+        let source = path_of(source);
+        let folder = fs::metadata(&source)?;
+        tree_copy::copy_attributes(&source, &folder, &path_of(&self.root))?;
+        if can_write(user, &folder) {
             return Ok(());
         }
-        if let Some(source) = source.map(path_of) {
-            let folder = fs::metadata(&source)?;
-            tree_copy::copy_attributes(&source, &folder, &root)?;
-            if can_write(user, &folder) {
-                return Ok(());
-            }
-            rustix::fs::fchmod(&self.root, Mode::from_raw_mode(folder.mode()) | Mode::RWXU)?;
-        }
-        fchown(&self.root, Some(user.uid), Some(user.gid))
+        rustix::fs::fchmod(&self.root, Mode::from_raw_mode(folder.mode()) | Mode::RWXU)?;
+        self.give_to((user.uid, user.gid))
     }
+
+    fn give_to(&self, (user, group): (u32, u32)) -> io::Result<()> {
+        fchown(&self.root, Some(user), Some(group))
+    }
+}
+
+/// Returns the owner for a volume at `path` that gets none from the image's folder. That is `user`, unless it is root.
+///
+/// Root can write in any case, but the user that it becomes cannot. That user usually owns a folder at or above `path`.
+pub fn writer_of(image: &Path, path: &Path, user: (u32, u32)) -> io::Result<(u32, u32)> {
+    for folder in path.ancestors().filter(|_| user.0 == 0) {
+        let found = image_folder(image, folder)?.map(rustix::fs::fstat).transpose()?;
+        if let Some(found) = found.filter(|found| found.st_uid != 0) {
+            return Ok((found.st_uid, found.st_gid));
+        }
+    }
+    Ok(user)
 }
 
 fn can_write(user: &User, folder: &Metadata) -> bool {

@@ -76,19 +76,6 @@ enum SourceKind<'a> {
     Link(PathBuf),
 }
 
-/// Returns the owner of the nearest folder at or above `path` that an image does not leave to root.
-///
-/// A program that starts as root and changes its user runs as that owner.
-pub fn owner_in_image(image: &Path, path: &Path) -> io::Result<Option<(u32, u32)>> {
-    for folder in path.ancestors() {
-        let owner = image_folder(image, folder)?.as_ref().map(owner_of).transpose()?;
-        if owner.is_some_and(|(user, _)| user != 0) {
-            return Ok(owner);
-        }
-    }
-    Ok(None)
-}
-
 impl OpenVolume {
     /// Writes what has changed in the source since the last call. An empty volume goes to `owner`.
     pub fn update_from(&self, source: SourceFolder<'_>, app: &str, owner: (u32, u32)) -> io::Result<()> {

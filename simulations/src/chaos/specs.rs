@@ -45,6 +45,7 @@ pub(crate) fn find_spec(
 pub(crate) fn run_spec(spec: &AppSpec) -> agent::RunSpec {
     agent::RunSpec {
         image: spec.template.main.image_digest.clone(),
+        packed_files: spec.packed_files().map(str::to_owned).collect(),
         resources: spec.resources(),
         ready_port: spec.ports().first().map(|port| port.port),
         stop_grace: spec.stop_grace,

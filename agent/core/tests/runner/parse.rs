@@ -96,13 +96,13 @@ pub fn sample(replica: ReplicaId, attempt: u32, words: &[&str]) -> ReplicaSample
 
 /// `orders FENCE SESSION SEQUENCE:VERB:REPLICA[:SPEC[:APP]] ...`; specs: `web` has a port, `job` has none, `brief` stops without a leader, `huge` exceeds the capacity, `fit` has health checks,
 /// `large` has a port, 100 MiB and a liveness check, `database` is `brief` with a volume and 100 MiB.
-/// `compose` follows Docker, with one restart. `replace` starts a successor of a healthy replica that listens on port 80.
+/// `themed` has packed files. `compose` follows Docker, with one restart. `replace` starts a successor of a healthy replica that listens on port 80.
 /// `TENANT/RESERVED/LIMIT[/PRIORITY]` is a spec with these MiB.
 /// `standby` and `wake` take the terms `frozen`, `warm`, `data` and `yields` in place of a spec.
 pub fn orders(words: &[&str]) -> Input {
     let orders: Vec<Order> = words[3..].iter().map(|word| order(word)).collect();
     // Only where it is used, so that the other snapshots stay short.
-    let checked = ["fit", "large", "database", "once", "shell", "compose"]
+    let checked = ["fit", "large", "database", "once", "shell", "compose", "themed"]
         .into_iter()
         .filter(|name| words.iter().any(|word| word.contains(name)));
     let sized = words.iter().flat_map(|word| word.split(':')).filter(|part| part.contains('/'));
@@ -264,6 +264,7 @@ fn spec(name: &str) -> RunSpec {
     }
     RunSpec {
         image: "busybox".to_owned(),
+        packed_files: if name == "themed" { ["theme".to_owned()].into() } else { [].into() },
         resources: if name == "huge" { resources(2_000, 10) } else { resources(100, 100) },
         ready_port: (name == "web").then_some(80),
         health: if name == "fit" { health() } else { Health::default() },

@@ -17,6 +17,7 @@ use super::{
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
 use crate::model::command::{AppDeclaration, Change, KeptFiles, Outcome, Refusal};
+use crate::model::disk_quota::PlannedImage;
 use crate::model::permitted::ForbiddenOption;
 use crate::model::secrets::{CertificateReading, NewSecret};
 use crate::model::volumes::{restore_command, volume_keys};
@@ -65,6 +66,7 @@ pub(super) fn apply(
         };
         let plain = super::migrate::as_before_the_upgrade(&ctx.view, &app).filter(replaces_nothing);
         let mut app = plain.unwrap_or(app);
+        check_packed_files(ctx, &app.spec, &extras.builds).map_err(|refusal| refusal.of_app(&app.spec, count))?;
         let (kept, first) = complete(ctx, &mut app, &secrets).map_err(|refusal| refusal.of_app(&app.spec, count))?;
         kept_files.extend(kept);
         notices.push(first);
@@ -113,8 +115,9 @@ pub(super) fn revise(
     let folders = folders.get(&spec.template.main.image_digest).filter(|_| ctx.view.model.group.stores_new_data());
     let kept = super::image_volumes::keep_in_rollback(&ctx.view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
     replace_despite_kept_files(&mut spec, kept.as_ref());
-    spec.keep_layer_image_of(app.active_specs());
+    super::migrate::keep_layer(&mut spec, Some(app));
     check_permitted(ctx, &spec)?;
+    roll_back_to.map_or(Ok(()), |_| check_packed_files(ctx, &spec, &[]))?;
     if let Some(problem) = ctx.view.model.lost_secrets(&spec).next() {
         return Err(Refusal::Conflict(problem));
     }
@@ -165,8 +168,7 @@ fn complete(
     spec.template.restarts = current.map_or(0, |current| current.template.restarts);
     secrets.set_versions(&ctx.view, spec)?;
     image_defaults::follow_docker(spec, &app.image);
-    image_defaults::note_base_layers(spec, &app.image);
-    spec.keep_layer_image_of(ctx.view.model.app_named(spec).into_iter().flat_map(App::active_specs));
+    super::migrate::keep_layer(spec, ctx.view.model.app_named(spec));
     super::upgrade::check_fields(ctx.view.model, spec)?;
     let notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
     *spec = with_defaults(&ctx.view, std::mem::take(spec), app.default_memory);
@@ -182,6 +184,13 @@ fn complete(
 fn replace_despite_kept_files(spec: &mut AppSpec, kept: Option<&KeptFiles>) {
     let mut completed = kept.into_iter().flat_map(|kept| kept.revisions.values());
     spec.template.restarts += u32::from(completed.any(|earlier| earlier.spec.runs_same(spec)));
+}
+
+fn check_packed_files(ctx: &AdmissionContext<'_>, spec: &AppSpec, planned: &[PlannedImage]) -> Result<(), Refusal> {
+    let Some(path) = ctx.view.model.lacks_packed_files(spec, planned) else { return Ok(()) };
+    Err(Refusal::Conflict(format!(
+        "the cluster no longer has the large files for {path}; run `bellows apply` with a file that has their source"
+    )))
 }
 
 pub(super) fn check_permitted(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result<(), Refusal> {

@@ -1,6 +1,5 @@
 //! Completes a service from its image, as Docker does: `HEALTHCHECK` and `EXPOSE`.
 
-use bellows_types::app::docker::BASE_LAYERS_LABEL;
 use bellows_types::app::docker::MAX_LISTED_PORTS;
 use bellows_types::app::{CheckAction, HealthCheck, ReplicaLimits};
 use bellows_types::{AppSpec, Millis};
@@ -40,14 +39,5 @@ pub(super) fn follow_docker(spec: &mut AppSpec, image: &ImageFacts) {
     if own.start_period.is_some() {
         let default = check.period.min(START_INTERVAL);
         check.initial_delay = *own.start_interval.get_or_insert(of_image.start_interval.unwrap_or(default));
-    }
-}
-
-/// Lets a later revision tell an edit of a large bind mount from a new image under it.
-pub(super) fn note_base_layers(spec: &mut AppSpec, image: &ImageFacts) {
-    let added = spec.mounts_in_image().count();
-    if let Some(count) = image.layers.len().checked_sub(added).filter(|_| added > 0) {
-        let checksum = crate::rules::fingerprint(&image.layers[..count].concat());
-        spec.labels.insert(BASE_LAYERS_LABEL.to_owned(), format!("{checksum:016x}"));
     }
 }

@@ -65,23 +65,7 @@ pub(super) fn complete(
             None => spec.add_volume(mount, size),
         }
     }
-    check_mounts_in_image(spec, current)?;
     files_to_keep(view, spec, folders)
-}
-
-/// Refuses a new image with a large bind mount that a volume would hide. A volume gets the image's files only once.
-fn check_mounts_in_image(spec: &AppSpec, current: Option<&AppSpec>) -> Result<(), Refusal> {
-    let is_hidden = |target: &&str| {
-        let covering = spec.volumes().iter().filter(|mount| is_within(target, &mount.path));
-        covering.max_by_key(|mount| mount.path.len()).is_some_and(|mount| is_for_image(spec, mount))
-    };
-    let is_running = current.is_some_and(|one| one.template.main.image_digest == spec.template.main.image_digest);
-    spec.mounts_in_image().find(is_hidden).filter(|_| !is_running).map_or(Ok(()), |target| {
-        Err(Refusal::BadSpec(format!(
-            "the bind mount at {target} exceeds 250 KiB, and lies in a `VOLUME` of the image, whose volume would hide \
-             its changes. Mount a folder there without `:ro`; it then gets a volume that follows its source"
-        )))
-    })
 }
 
 /// Gives an earlier revision the volumes that an `apply` of its file would: those added since, and those for `folders`.
@@ -157,7 +141,7 @@ fn volume_name(prefix: &str, path: &str) -> String {
 }
 
 /// Returns whether the volume has the name that a `VOLUME` at its path gets, from an app file or from a Compose file.
-fn is_for_image(spec: &AppSpec, mount: &VolumeMount) -> bool {
+pub(super) fn is_for_image(spec: &AppSpec, mount: &VolumeMount) -> bool {
     let of_compose = spec.template.project.as_ref().and_then(|project| {
         let project = shortened(dashed(project));
         Some(format!("{project}-{}", spec.name.strip_prefix(&project)?))

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use bellows_types::app::mounts::SecretMount;
+use bellows_types::app::mounts::{FileMount, SecretMount};
+use bellows_types::image_name::BUILT_PREFIX;
 use bellows_types::{AppId, AppSpec, Bytes, Generation, NodeId};
 
 use super::image_volumes::{completed_revisions, names_of_stored, node_of_oldest_replica, undeclared, volume_for};
@@ -108,6 +109,24 @@ fn apps_stopped_by<'a>(view: &ClusterView<'a>, request: &Request) -> Vec<&'a App
 pub(super) fn as_before_the_upgrade(view: &ClusterView<'_>, app: &AppRequest) -> Option<AppRequest> {
     let is_stored = !view.model.group.stores_new_data() && view.model.app_named(&app.spec).is_some();
     is_stored.then(|| AppRequest { image: ImageFacts { folders: Vec::new(), ..app.image.clone() }, ..app.clone() })
+}
+
+/// Keeps the files outside volumes of a service whose large bind mounts version 0.4 has built onto its image.
+///
+/// The same Compose file now gives the plain image and further `files`. Later revisions with that image keep the layer too.
+pub(super) fn keep_layer(spec: &mut AppSpec, app: Option<&App>) {
+    let new = &spec.template.main;
+    let has_same_image = |earlier: &&AppSpec| {
+        let old = &earlier.template.main;
+        let was_built_in = |file: &FileMount| old.mounts.files.iter().all(|copy| copy.path != file.path);
+        (&old.image, &old.image_digest) == (&new.image, &new.image_digest)
+            || old.image.starts_with(BUILT_PREFIX)
+                && !new.image.starts_with(BUILT_PREFIX)
+                && new.mounts.files.iter().any(was_built_in)
+    };
+    let running = app.filter(|_| spec.layer_spec().is_some()).into_iter().flat_map(App::active_specs);
+    let earlier = running.filter(|earlier| earlier.layer_spec().is_some()).find(has_same_image);
+    spec.take_layer_image_of(earlier);
 }
 
 fn completed(view: &ClusterView<'_>, stored: &AppSpec, folders: &[String], is_single: bool) -> AppSpec {

@@ -141,7 +141,10 @@ fn missing_parts(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
             spec.template.main.image
         )
     });
-    image.into_iter().chain(view.model.lost_secrets(spec)).collect()
+    let files = view.model.lacks_packed_files(spec, &[]).map(|path| {
+        format!("the cluster lacks the large files for {path}, so replicas start only on nodes that have them; apply its file again")
+    });
+    image.into_iter().chain(files).chain(view.model.lost_secrets(spec)).collect()
 }
 
 pub(super) fn remove(view: &ClusterView<'_>, orphan: &Orphan<'_>) -> Result<AdmittedRequest, Refusal> {

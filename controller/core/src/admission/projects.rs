@@ -8,7 +8,7 @@ use bellows_types::reason::count;
 use bellows_types::{AppId, AppSpec, Bytes, NodeId};
 
 use super::AdmittedApp;
-use super::image_volumes::node_flag;
+use super::image_volumes::{is_for_image, node_flag};
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::key_in_command;
@@ -82,7 +82,8 @@ fn earlier_name(view: &ClusterView<'_>, spec: &AppSpec, mentioned: &BTreeSet<App
 }
 
 fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String> {
-    let mut writable = before.volumes().iter().filter(|mount| !mount.read_only);
+    // Only a new mount, which its author has chosen, replaces the volume for a `VOLUME`.
+    let mut writable = before.volumes().iter().filter(|mount| !mount.read_only && !is_for_image(before, mount));
     let has_files =
         |spec: &AppSpec, path: &String| spec.template.main.mounts.files.iter().any(|file| file.path == *path);
     // If it had these files before, its author has chosen the copy by `:ro` or by several replicas, but not by `x-bellows`.

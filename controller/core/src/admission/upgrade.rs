@@ -37,7 +37,11 @@ pub(super) fn check_fields(model: &Model, spec: &AppSpec) -> Result<(), Refusal>
     let mounts = &spec.template.main.mounts;
     let has_source = mounts.files.iter().any(|file| mounts.is_source_of_volume(file))
         || mounts.volumes.iter().any(|volume| volume.on_new_image != OnNewImage::Keep);
-    let new =
-        [(!spec.disposable.is_empty(), "`disposable`"), (has_source, "a volume that follows a folder or an image")];
+    let new = [
+        (!spec.disposable.is_empty(), "`disposable`"),
+        (has_source, "a volume that follows a folder or an image"),
+        (mounts.volumes.iter().any(|volume| !volume.owner.is_empty()), "a volume with an `owner`"),
+        (spec.packed_files().next().is_some(), "mounting more than 250 KiB of files"),
+    ];
     new.into_iter().filter(|(is_used, _)| *is_used).try_for_each(|(_, what)| require_latest(model, what))
 }

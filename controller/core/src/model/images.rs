@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use bellows_types::image_name::short_name;
-use bellows_types::{Architecture, ImageManifests, is_same_image};
+use bellows_types::image_name::{BUILT_PREFIX, NOT_BUILT, short_name};
+use bellows_types::{AppSpec, Architecture, ImageManifests, is_same_image};
 use serde::{Deserialize, Serialize};
 
 use super::command::Refusal;
+use super::disk_quota::PlannedImage;
 use super::name_match::nearest;
 use super::{App, ImageRecord, Model, Revision, SealedSecret};
 
@@ -40,12 +41,12 @@ impl ImageRecord {
 
 impl App {
     /// Returns the revisions that may run again, the current one first.
-    pub fn revisions(&self) -> impl Iterator<Item = &Revision> {
+    pub fn revisions(&self) -> impl Iterator<Item = &Revision> + Clone {
         [Some(&self.current), self.last_good.as_ref(), self.previous.as_ref()].into_iter().flatten()
     }
 
     pub fn uses_image(&self, digest: &str) -> bool {
-        self.revisions().any(|revision| revision.spec.manifest_digests().any(|own| own == digest))
+        self.revisions().any(|revision| revision.spec.needed_manifests().any(|own| own == digest))
     }
 }
 
@@ -64,7 +65,7 @@ pub(crate) fn split_tenant_prefix(key: &str) -> Option<(&str, &str)> {
 
 /// Returns the tenant in the default name of a built image, which needs no further prefix.
 fn built_for(name: &str) -> Option<&str> {
-    Some(name.strip_prefix("_built/")?.split_once('/')?.0)
+    Some(name.strip_prefix(BUILT_PREFIX)?.split_once('/')?.0)
 }
 
 /// Returns the tenant whose disk quota an image counts for. Shared images have none.
@@ -82,7 +83,7 @@ impl Model {
 
     /// Returns the images whose [`key_tenant`] is this one. It does not visit those of other tenants.
     pub fn own_images(&self, tenant: &str) -> impl Iterator<Item = (&String, &ImageRecord)> {
-        [format!("@{tenant}/"), format!("_built/{tenant}/")]
+        [format!("@{tenant}/"), format!("{BUILT_PREFIX}{tenant}/")]
             .into_iter()
             .flat_map(|prefix| self.images.range(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix)))
     }
@@ -161,9 +162,22 @@ impl Model {
         }
     }
 
+    /// Returns the path of a mount whose packed files the app's tenant does not have, unless they are `planned`.
+    pub fn lacks_packed_files<'s>(&self, spec: &'s AppSpec, planned: &[PlannedImage]) -> Option<&'s str> {
+        let is_known = |digest: &String| {
+            let stored = self.find_image(self.access.isolated(&spec.tenant), digest);
+            digest == NOT_BUILT
+                || stored.is_some_and(|(_, image)| image.digest == *digest)
+                || self.app_named(spec).is_some_and(|app| app.uses_image(digest))
+                || planned.iter().any(|image| image.digests.contains(digest))
+        };
+        let mut files = spec.template.main.mounts.files.iter();
+        files.find(|file| !file.packed.as_ref().is_none_or(is_known)).map(|file| &*file.path)
+    }
+
     /// Returns the manifest digests of all revisions that may run again.
     pub fn used_images(&self) -> BTreeSet<&str> {
-        self.apps.values().flat_map(App::revisions).flat_map(|revision| revision.spec.manifest_digests()).collect()
+        self.apps.values().flat_map(App::revisions).flat_map(|revision| revision.spec.needed_manifests()).collect()
     }
 
     /// Returns the manifests whose layers the controllers store.
@@ -174,7 +188,7 @@ impl Model {
         let pulled_names: BTreeSet<&str> = pulled.map(|(key, _)| short_name(self.split_owner(key).1)).collect();
         let named = self.images.values().map(|image| (&image.digest, &image.manifests, image.is_pulled()));
         let specs = self.apps.values().flat_map(App::revisions).map(|revision| &revision.spec);
-        let running = specs.map(|spec| {
+        let running = specs.clone().map(|spec| {
             (
                 &spec.template.main.image_digest,
                 &spec.template.main.image_manifests,
@@ -182,7 +196,7 @@ impl Model {
             )
         });
 
-        let mut stored = BTreeSet::new();
+        let mut stored: BTreeSet<&str> = specs.flat_map(|spec| spec.packed_files()).collect();
         for (digest, manifests, is_pulled) in named.chain(running) {
             stored.extend(stored_manifests(digest, manifests, is_pulled.then_some(used)));
         }

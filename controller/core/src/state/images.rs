@@ -56,9 +56,9 @@ impl ImageLocations {
         own.into_iter().chain(others.copied())
     }
 
-    /// Returns the progress or the error of a node's pull of the app's image.
+    /// Returns the progress or the error of a node's pull of the app's image or packed files.
     pub fn pull(&self, node: NodeId, spec: &AppSpec) -> Option<&String> {
         let pulls = &self.nodes.get(&node)?.report.pulls;
-        spec.manifest_digests().find_map(|digest| pulls.get(digest))
+        spec.needed_manifests().find_map(|digest| pulls.get(digest))
     }
 }

@@ -5,7 +5,7 @@ use bellows_core::input::{ImageReport, Input, Request};
 use bellows_core::model::command::NodeState;
 use bellows_core::rules::Rules;
 use bellows_core::task::{Task, TaskResult};
-use bellows_types::app::docker::BASE_IMAGE_LABEL;
+use bellows_types::app::mounts::FileMount;
 use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::feature_level::LATEST;
 use bellows_types::report::ShutdownProgress;
@@ -358,19 +358,18 @@ fn a_drain_moves_the_files_of_a_stopped_service() {
 
 #[test]
 fn the_files_stay_however_the_mounted_folders_travel() {
-    let built = |version: &str| {
-        let mut spec = service().with_image("built");
-        spec.template.main.image_digest = format!("sha256:{}", version.repeat(64));
-        spec
+    let mounting = |packed: Option<&str>| {
+        let file = FileMount { path: "/theme".to_owned(), packed: packed.map(str::to_owned), ..FileMount::default() };
+        service().with_template(|template| template.main.mounts.files.push(file))
     };
-    let with_mounts = |version| {
-        let labels = [(BASE_IMAGE_LABEL.to_owned(), service().template.main.image)].into();
-        AppSpec { labels, ..built(version) }
-    };
-    // Version 0.4 has stored the last one.
-    for first in [service(), with_mounts("1"), built("1")] {
+    let [one, two] = ["1", "2"].map(|digit| format!("sha256:{}", digit.repeat(64)));
+    let mut of_version_0_4 = service().with_image("_built/default/blog");
+    of_version_0_4.template.main.image_digest = format!("sha256:{}", "4".repeat(64));
+    for (first, second) in [(service(), Some(&*one)), (of_version_0_4.clone(), Some(&*one)), (of_version_0_4, None)] {
         let (mut cluster, _) = cluster_with(first);
-        for spec in [with_mounts("1"), with_mounts("2"), service(), service(), with_mounts("3"), service()] {
+        [&one, &two].into_iter().for_each(|digest| store_packed_files(&mut cluster, digest));
+        for spec in [mounting(second), mounting(Some(&two)), mounting(None), service(), mounting(Some(&one)), service()]
+        {
             deploy(&mut cluster, apply(spec));
             assert!(!is_deleted(&cluster));
         }
@@ -437,34 +436,25 @@ fn a_drain_stops_no_service_until_another_node_has_room_for_its_files() {
     assert_eq!(nodes(&cluster), [other]);
 }
 
-#[test]
-fn a_new_image_under_the_mounted_folders_gets_new_files() {
-    let (mut cluster, _) = cluster();
-    for (layers, is_new) in [(["base", "mount"], false), (["base", "edited"], false), (["next", "edited"], true)] {
-        let labels =
-            [(BASE_IMAGE_LABEL, service().template.main.image), ("bellows-mount-layer-1", "/theme".to_owned())];
-        let labels = labels.map(|(key, value)| (key.to_owned(), value)).into();
-        let mut request = apply(AppSpec { labels, ..service().with_image(layers.concat()) });
-        if let Request::Apply { apps, .. } = &mut request {
-            apps[0].image.layers = layers.map(str::to_owned).into();
-        }
-        deploy(&mut cluster, request);
-        assert_eq!(is_deleted(&cluster), is_new);
-    }
+fn store_packed_files(cluster: &mut TestCluster, digest: &str) {
+    let name = bellows_types::image_name::packed_files_name("default", &digest[7..39]);
+    let (digest, manifests) = (digest.to_owned(), Default::default());
+    cluster.accept(Request::RegisterImage { name, digest, manifests, size: Bytes(1), source: String::new() });
 }
 
 #[test]
-fn a_mount_in_the_image_is_refused_below_a_volume_that_would_hide_it() {
+fn packed_files_must_be_stored_and_stay_while_they_are_mounted() {
     let (mut cluster, _) = cluster();
-    for (target, is_refused) in [("/data/theme", true), ("/theme", false)] {
-        let mut spec = service().with_image("built");
-        spec.template.main.image_digest = format!("sha256:{}", "1".repeat(64));
-        spec.labels.insert("bellows-mount-layer-1".to_owned(), target.to_owned());
-        let mut request = apply(spec);
-        if let Request::Apply { apps, .. } = &mut request {
-            apps[0].image.folders = vec!["/data".to_owned()];
-        }
-        let outcome = format!("{:?}", cluster.request(request));
-        assert_eq!(outcome.contains("would hide its changes"), is_refused, "{outcome}");
-    }
+    let digest = format!("sha256:{}", "1".repeat(64));
+    let file = FileMount { path: "/theme".to_owned(), packed: Some(digest.clone()), ..FileMount::default() };
+    let spec = service().with_template(|template| template.main.mounts.files.push(file));
+    let outcome = format!("{:?}", cluster.request(apply(spec.clone())));
+    assert!(outcome.contains("the large files for /theme"), "{outcome}");
+
+    store_packed_files(&mut cluster, &digest);
+    deploy(&mut cluster, apply(spec));
+    assert!(cluster.core.model().used_images().contains(&*digest));
+    let name = cluster.core.model().find_image(None, &digest).expect("it is stored").0.clone();
+    let outcome = format!("{:?}", cluster.request(Request::RemoveImage { name }));
+    assert!(outcome.contains("ImageInUse"), "{outcome}");
 }

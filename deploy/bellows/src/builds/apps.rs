@@ -1,4 +1,4 @@
-//! Provides the images of the apps that have `build`, before they are applied.
+//! Provides the images of the apps that have `build` or large `files`, before they are applied.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +10,7 @@ use bellows_types::image_name::{NOT_BUILT, short_name};
 use clap::Args;
 
 use super::dockerfile::DockerfileNeeds;
-use super::{BuildPurpose, BuilderFlag, NamedBuild, build_and_load};
+use super::{BuildPurpose, BuilderFlag, NamedBuild, build_and_load, packed_files};
 use crate::cluster_images::{ClusterImages, cluster_images};
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -51,16 +51,28 @@ pub struct AppBuildOptions {
     pub pull: bool,
 }
 
+/// Packs files after the builds, which take long: the cluster soon deletes packed files that no app uses.
 pub async fn provide_images(
-    apps: Vec<DeclaredApp>,
+    mut apps: Vec<DeclaredApp>,
     options: AppBuildOptions,
     connection: &mut Connection,
     globals: &Globals,
 ) -> Result<AppsWithImages, Failure> {
-    let mut builds = distinct_builds(&apps)?;
-    let mut specs: Vec<AppSpec> = apps.into_iter().map(|app| app.spec).collect();
+    let mut builds = provide_builds(&mut apps, &options, connection, globals).await?;
+    builds.extend(packed_files::provide(&mut apps, options.mode, connection, globals).await?);
+    Ok(AppsWithImages { specs: apps.into_iter().map(|app| app.spec).collect(), builds })
+}
+
+/// Returns what a dry run would have loaded.
+async fn provide_builds(
+    apps: &mut [DeclaredApp],
+    options: &AppBuildOptions,
+    connection: &mut Connection,
+    globals: &Globals,
+) -> Result<Vec<ImageToBuild>, Failure> {
+    let mut builds = distinct_builds(apps)?;
     if builds.is_empty() {
-        return Ok(AppsWithImages { specs, builds: Vec::new() });
+        return Ok(Vec::new());
     }
     let listed = cluster_images(connection).await?;
     let mut images = BTreeMap::<&str, Vec<&Image>>::new();
@@ -95,7 +107,7 @@ pub async fn provide_images(
             output::message!("note: {} would be built from {}", named.title(), named.build.context);
         }
         if options.mode == ApplyMode::DryRun && !builds.is_empty() {
-            planned = plan_loads(&builds, &specs, &listed, options.flags.builder, connection, globals).await?;
+            planned = plan_loads(&builds, apps, &listed, options.flags.builder, connection, globals).await?;
         }
     } else if !builds.is_empty() {
         let builder = options.flags.builder;
@@ -109,24 +121,24 @@ pub async fn provide_images(
         }
     }
     // Also for apps without `build` that name the image.
-    for spec in &mut specs {
+    for DeclaredApp { spec, .. } in apps {
         if let Some(digest) = digests.get(short_name(&spec.image)) {
             spec.image_digest.clone_from(digest);
         }
     }
-    Ok(AppsWithImages { specs, builds: planned })
+    Ok(planned)
 }
 
 /// Describes the images that `apply` would load. Only a disk quota needs their sizes, which only a build tells.
 async fn plan_loads(
     builds: &[NamedBuild],
-    specs: &[AppSpec],
+    apps: &[DeclaredApp],
     cluster: &ClusterImages,
     builder: BuilderFlag,
     connection: &Connection,
     globals: &Globals,
 ) -> Result<Vec<ImageToBuild>, Failure> {
-    let mut tenants = specs.iter().map(|spec| &spec.tenant).chain([&globals.tenant]);
+    let mut tenants = apps.iter().map(|app| &app.spec.tenant).chain([&globals.tenant]);
     if !tenants.any(|tenant| cluster.tenants_with_disk_quota.contains(tenant)) {
         let named = |name: &String| {
             let image =
@@ -151,7 +163,7 @@ fn distinct_builds(apps: &[DeclaredApp]) -> Result<Vec<NamedBuild>, Failure> {
     let mut builds: Vec<NamedBuild> = Vec::new();
     let mut by_inputs = BTreeMap::new();
     let mut by_name = BTreeMap::new();
-    for DeclaredApp { spec, build } in apps {
+    for DeclaredApp { spec, build, .. } in apps {
         let Some(mut build) = build.clone().map(normalized) else { continue };
         let tags = std::mem::take(&mut build.tags);
         let index = *by_inputs.entry(build.clone()).or_insert(builds.len());

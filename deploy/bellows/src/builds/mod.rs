@@ -3,6 +3,7 @@
 //! | module | content |
 //! | --- | --- |
 //! | `apps` | which builds `bellows apply` needs |
+//! | `packed_files` | the images for large mounts, which need no builder |
 //! | `inputs` | the files and arguments of one build |
 //! | `dockerfile` | the other images and the features that a Dockerfile needs |
 //! | `targets` | the architectures to build for |
@@ -16,6 +17,7 @@ mod builder;
 mod dockerfile;
 mod exported_layers;
 mod inputs;
+mod packed_files;
 mod process;
 mod registries;
 mod targets;

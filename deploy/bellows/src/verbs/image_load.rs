@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bellows_image::{Blob, Digest, Error as ImageError, ImageSelector, ImageUpload, LoadedImage, Store};
 use bellows_proto::operator::put_blob_request::Body;
 use bellows_proto::operator::{MissingBlobsRequest, PutBlobRequest, RegisterImageRequest};
+use bellows_types::image_name::BUILT_PREFIX;
 use bellows_types::{Architecture, error_chain};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -141,7 +142,7 @@ pub async fn register(connection: &mut Connection, image: &LoadedImage, globals:
                 "warning: tenant {tenant} keeps its own image {name}; to replace that, add --tenant {tenant}"
             );
         }
-        if !name.starts_with("_built/") {
+        if !name.starts_with(BUILT_PREFIX) {
             super::access::warn_if_shared("image", &registered.tenant, globals);
         }
     }

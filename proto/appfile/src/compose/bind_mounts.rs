@@ -3,34 +3,28 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use bellows_proto::types::FileMount;
-use bellows_proto::types::folder_entry::Content;
 use bellows_types::app::names::dashed;
 use bellows_types::shell::shell_word;
 
-use super::build::can_add_layer;
 use super::dockerfile::{context_folder, is_copied_to};
 use super::draft::{AppDraft, overlapping, paths_within};
 use super::tree::{ComposeResult, Tree};
 use super::values::{boolean, is_set};
-use crate::file_sources::{self, FileSourceError, MAX_BYTES};
+use crate::file_sources::{FileSource, MAX_BYTES, content_bytes};
 
 const IN_IMAGE: &str =
     "the built image's files are used, and what a replica writes there is lost when the replica stops";
 const DATA_NAMES: &str = "data db database pgdata storage uploads upload media library backups backup logs acme.json";
 const DATA_ENDINGS: &str = "db sqlite sqlite3";
-/// Dumps and programs, which services read and do not keep their state in.
-const INPUT_ENDINGS: &str = "sql dump gz xz zst zip log jar war js html";
 const FILE_ENDINGS: &str =
     "conf cnf cfg config ini json yml yaml toml xml env sh sql py js php rb pem crt key txt html template properties";
 
 pub enum BindTranslation {
     LeftOut(&'static str),
     Copy {
+        /// What it adds to the app. A large copy is packed, and adds nothing.
         bytes: usize,
     },
-    /// Too large for a copy in the app.
-    ImageLayer,
     NodeFolder,
     Volume {
         /// As if the top-level `volumes` declared it.
@@ -43,12 +37,10 @@ pub enum BindTranslation {
 pub enum VolumeFiles {
     /// The source is empty.
     None,
-    /// As part of the app.
+    /// As `files` of the app.
     Copy { bytes: usize },
     /// The built image has them.
     InImage,
-    /// They are added to the image first.
-    ImageLayer,
 }
 
 pub fn classify(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -> ComposeResult<BindTranslation> {
@@ -77,7 +69,7 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         return new_volume(draft, mount, source, target);
     }
     let working_folder = &draft.project.options.working_folder;
-    let context = context_folder(&draft.app, working_folder).filter(|_| draft.added_layers.is_empty());
+    let context = context_folder(&draft.app, working_folder);
     let is_in_image = || is_copied_to(&draft.app, working_folder, source, target);
     let is_writable = !is_set(mount, "read_only")?;
     let key = volume_key(draft, mount, source)?;
@@ -91,45 +83,27 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         };
     }
     // A database must not be overwritten by a later state of its source.
-    let fill = fill_advice(draft, source);
+    let fill = fill_advice(draft, source, &key);
     if is_writable && (is_data(source, target) || has_database(source)) {
         return mount.refuse(format!(
             "{shown} has data, which a later `apply` could overwrite; add `:ro` for a copy, or {fill}"
         ));
     }
-    let remedy = format!("mount single files, COPY it in a `build`, or {fill}");
     if has_secrets(draft, source) {
         let obstacle = "contains the project's secrets or .env, which `bellows diff` would show";
-        return mount.refuse(format!("{shown} {obstacle}; {remedy}"));
+        return mount.refuse(format!("{shown} {obstacle}; mount single files, COPY it in a `build`, or {fill}"));
     }
-    let obstacle = match file_sources::read(source, target, false).map(|copy| size(&copy)) {
-        Ok(bytes) if draft.copied_bytes + bytes <= MAX_BYTES => {
-            return Ok(volume_or(VolumeFiles::Copy { bytes }, BindTranslation::Copy { bytes }));
-        }
-        Ok(_) | Err(FileSourceError::TooLarge | FileSourceError::TooManyEntries) => {
-            "exceeds the 250 KiB that are copied into an app"
-        }
-        Err(error) => return mount.refuse(format!("cannot read {shown}: {error}")),
-    };
-    if let Some(context) = context
+    let copy = FileSource { source: source.to_owned(), target: target.to_owned(), is_binary: false }.read();
+    let copy = copy.or_else(|error| mount.refuse(format!("cannot read {shown}: {error}")))?;
+    let fits = copy.packed.is_empty() && draft.copied_bytes + content_bytes(&copy) <= MAX_BYTES;
+    if let Some(context) = context.filter(|_| !fits)
         && is_in_image()
         && !is_ignored(draft, &context, source)?
     {
         return Ok(volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE)));
     }
-    // A volume gets its files from the image itself, so another mount cannot hide them.
-    if can_add_layer(draft, source, target) && (is_kept || !is_below_mount(draft, target)) {
-        return match is_kept || !is_writable || (source.is_file() && has_ending(source, INPUT_ENDINGS)) {
-            true => Ok(volume_or(VolumeFiles::ImageLayer, BindTranslation::ImageLayer)),
-            false => mount.refuse(format!("{shown} {obstacle}; add `:ro` to have it built into the image, or {fill}")),
-        };
-    }
-    mount.refuse(format!("{shown} {obstacle}; {remedy}"))
-}
-
-fn is_below_mount(draft: &AppDraft<'_>, target: &str) -> bool {
-    let mut others = draft.service.items_at("volumes").iter().filter_map(|mount| mount.scalar_at("target"));
-    others.any(|other| Path::new(target).parent().is_some_and(|parent| parent.starts_with(other)))
+    let bytes = if fits { content_bytes(&copy) } else { 0 };
+    Ok(volume_or(VolumeFiles::Copy { bytes }, BindTranslation::Copy { bytes }))
 }
 
 /// Services with one replica also get the volume if they only read, so that they see what another one writes.
@@ -165,13 +139,18 @@ pub fn chosen_owner(draft: &AppDraft<'_>, source: &Path) -> Option<String> {
     Some(format!("{user}:{group}"))
 }
 
-fn fill_advice(draft: &AppDraft<'_>, source: &Path) -> String {
+/// A folder may be the volume `key` already. The advice names that volume, so that following it hides no data.
+fn fill_advice(draft: &AppDraft<'_>, source: &Path, key: &str) -> String {
     let folder = if source.is_dir() { source } else { source.parent().unwrap_or(source) };
-    let key = dashed(&format!("{}-{}", draft.name, folder.file_name().unwrap_or_default().display()));
+    let for_file = || format!("{}-{}", draft.name, folder.file_name().unwrap_or_default().display());
+    let key = dashed(&if source.is_dir() { key.to_owned() } else { for_file() });
     let volume = draft.project.scoped_name(&key);
     let folder = Path::new(".").join(draft.project.shown(folder));
     let folder = shell_word(&folder.display().to_string());
-    format!("mount a named volume {key}, and first run `bellows volume fill {volume} {folder}`")
+    format!(
+        "mount a named volume {key}. If `bellows volume ls` shows {volume}, that has the service's data; otherwise \
+         first run `bellows volume fill {volume} {folder}`"
+    )
 }
 
 fn is_ignored(draft: &AppDraft<'_>, context: &Path, source: &Path) -> ComposeResult<bool> {
@@ -257,11 +236,4 @@ fn has_secrets(draft: &AppDraft<'_>, source: &Path) -> bool {
     let model = draft.project.model;
     let has_env_file = model.file.folder.starts_with(source) && model.file.folder.join(".env").is_file();
     has_env_file || paths_within(&draft.project.secret_files, source).next().is_some()
-}
-
-fn size(copy: &FileMount) -> usize {
-    let entries = copy.folder.iter().flat_map(|folder| &folder.entries);
-    let sizes = entries
-        .map(|entry| entry.path.len() + if let Some(Content::Data(data)) = &entry.content { data.len() } else { 0 });
-    copy.content.len() + copy.data.len() + sizes.sum::<usize>()
 }

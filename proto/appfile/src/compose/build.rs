@@ -1,7 +1,5 @@
 //! `image` and `build`.
 
-use std::path::Path;
-
 use bellows_types::Architecture;
 use serde_json::json;
 
@@ -62,38 +60,6 @@ pub fn add_image(draft: &mut AppDraft<'_>) -> ComposeResult {
     }
     draft.app.insert("build", fields);
     Ok(())
-}
-
-/// The service must have no build of its own, and a Dockerfile must take the names literally.
-pub fn can_add_layer(draft: &AppDraft<'_>, source: &Path, target: &str) -> bool {
-    let is_literal = |text: &str| !text.contains(|c: char| c.is_control() || "$*?[\\\"'".contains(c));
-    let has_image = draft.app.scalar_at("image").is_some_and(|image| is_literal(image) && !image.contains(' '));
-    (has_image || !draft.added_layers.is_empty())
-        && is_literal(target)
-        && is_literal(&source.file_name().unwrap_or_default().to_string_lossy())
-}
-
-/// Replaces `image` by a build that copies a file or a folder onto that image.
-pub fn add_layer(draft: &mut AppDraft<'_>, mount: &Tree, source: &Path, target: &str, owner: Option<&str>) {
-    let (folder, name) = match source.parent().zip(source.file_name()).filter(|_| !source.is_dir()) {
-        Some((folder, name)) => (folder, name.to_string_lossy()),
-        None => (source, ".".into()),
-    };
-    let folder = draft.project.shown(folder);
-    if let Some(image) = draft.app.remove("image") {
-        let dockerfile = format!("FROM {}\n", image.scalar().unwrap_or_default());
-        draft.app.insert(
-            "build",
-            mount.holding(json!({ "context": folder, "dockerfile_inline": dockerfile, "always": true })),
-        );
-    }
-    draft.added_layers.push(target.to_owned());
-    let context = format!("mount{}", draft.added_layers.len());
-    let before = draft.app.scalar_at("build.dockerfile_inline").unwrap_or_default();
-    let chown = owner.map(|owner| format!("--chown={owner} ")).unwrap_or_default();
-    let dockerfile = format!("{before}COPY --from={context} {chown}{}\n", json!([name, target]));
-    draft.app.set("build.dockerfile_inline", mount.holding(dockerfile));
-    draft.app.set(&format!("build.contexts.{context}"), mount.holding(folder));
 }
 
 pub fn image_name(service: &Tree) -> Option<&str> {

@@ -47,8 +47,6 @@ pub struct AppDraft<'a> {
     pub app: Tree,
     /// The size of the bind mounts that were copied into the app.
     pub copied_bytes: usize,
-    /// The targets of those that are built into its image instead.
-    pub added_layers: Vec<String>,
     pub objects: &'a mut ProjectObjects,
     pub findings: &'a mut ComposeFindings,
 }
@@ -60,16 +58,7 @@ impl<'a> AppDraft<'a> {
         objects: &'a mut ProjectObjects,
         findings: &'a mut ComposeFindings,
     ) -> Self {
-        Self {
-            project,
-            name,
-            service,
-            app: service.empty_map(),
-            copied_bytes: 0,
-            added_layers: Vec::new(),
-            objects,
-            findings,
-        }
+        Self { project, name, service, app: service.empty_map(), copied_bytes: 0, objects, findings }
     }
 
     /// Sets a field of the app from a key of the service, if it has that key. An empty text or `None` sets nothing.

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::dockerfile::instructions;
 use super::findings::ComposeFindings;
 use super::tree::{ComposeResult, Tree};
-use crate::file_sources::{self, as_text};
+use crate::file_sources::{FileSource, as_text};
 use bellows_proto::types::folder_entry::Content;
 
 const TARGETS: [&str; 6] = ["concurrency", "requests_per_second", "cpu", "memory", "metrics", "schedule"];
@@ -108,7 +108,7 @@ fn settings_of(app: &Tree, folder: &Path) -> String {
         _ => None,
     });
     // The parser or the builder reports a file that cannot be read.
-    for copy in mounted.chain(built_in).flat_map(|path| file_sources::read(&path, "/", false)) {
+    for copy in mounted.chain(built_in).flat_map(|source| FileSource { source, ..FileSource::default() }.read()) {
         texts.push(copy.content);
         for entry in copy.folder.iter().flat_map(|folder| &folder.entries) {
             if let Some(Content::Data(data)) = &entry.content {

@@ -2,7 +2,6 @@
 //!
 //! All of that goes into `like_docker`. The controller completes it from the image.
 
-use bellows_types::app::docker::{BASE_IMAGE_LABEL, MOUNT_LAYER_LABEL};
 use bellows_types::app::{RestartPolicy, bounds};
 
 use super::draft::{AppDraft, has_one_replica, is_job};
@@ -21,12 +20,6 @@ pub fn add_rules(draft: &mut AppDraft<'_>) -> ComposeResult {
     }
     add_restart(draft)?;
     add_check(draft)?;
-    if let Some(image) = draft.service.get("image").filter(|_| !draft.added_layers.is_empty()) {
-        draft.app.set(&format!("labels.{BASE_IMAGE_LABEL}"), image.clone());
-        for (index, target) in draft.added_layers.iter().enumerate() {
-            draft.app.set(&format!("labels.{MOUNT_LAYER_LABEL}{}", index + 1), image.holding(target.clone()));
-        }
-    }
     let is_health_awaited =
         |(_, dependency): &&(String, Tree)| dependency.scalar_at("condition") == Some("service_healthy");
     let awaited = draft.service.fields_at("depends_on").iter().filter(is_health_awaited);

@@ -137,13 +137,6 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
             draft.copied_bytes += bytes;
             draft.app.push("files", mount.holding(json!({ "path": path, "from": shown })));
         }
-        BindTranslation::ImageLayer => {
-            note(
-                &shown,
-                "is large, so it is built into the image, which needs buildah, podman or Docker; writes to it are not kept",
-            );
-            super::build::add_layer(draft, mount, &source, path, None);
-        }
         BindTranslation::NodeFolder => {
             let source = source.display().to_string();
             let flag = if is_writable { "--allow-writable-host-folder" } else { "--allow-host-folder" };
@@ -178,22 +171,16 @@ fn add_volume_files(
     path: &str,
 ) -> ComposeResult {
     let source = mount.require("source")?.path()?;
-    let owner = bind_mounts::chosen_owner(draft, &source);
+    if let Some(owner) = bind_mounts::chosen_owner(draft, &source) {
+        volume.set_default("owner", owner);
+    }
     match files {
         VolumeFiles::None => drop(draft.objects.data_folders.insert(source)),
         VolumeFiles::Copy { bytes } => {
             draft.copied_bytes += bytes;
-            let mut file = mount.holding(json!({ "path": path, "from": draft.project.shown(&source) }));
-            owner.into_iter().for_each(|owner| file.set_default("owner", owner));
-            draft.app.push("files", file);
+            draft.app.push("files", mount.holding(json!({ "path": path, "from": draft.project.shown(&source) })));
         }
         VolumeFiles::InImage => volume.set_default("on_new_image", "update"),
-        VolumeFiles::ImageLayer => {
-            let text = "is large, so its files travel in the image, which needs buildah, podman or Docker";
-            draft.findings.note_with(Consequence::Information, mount, &draft.project.shown(&source), text);
-            super::build::add_layer(draft, mount, &source, path, owner.as_deref());
-            volume.set_default("on_new_image", "update");
-        }
     }
     Ok(())
 }

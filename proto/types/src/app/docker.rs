@@ -4,19 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::validate::{Validator, number};
 use super::{AppKind, AppSpec, Scale, bounds};
-use crate::is_same_image;
 use crate::units::Millis;
 
 /// Limit of the ports that a spec or a report lists.
 pub const MAX_LISTED_PORTS: usize = 64;
 /// In a list of refused ports, it stands for every port.
 pub const ALL_PORTS: u16 = 0;
-/// Names the image onto which a service's large bind mounts are built.
-pub const BASE_IMAGE_LABEL: &str = "bellows-base-image";
-/// With a number after it, names the target of one of those bind mounts. Each is one of the image's top layers.
-pub const MOUNT_LAYER_LABEL: &str = "bellows-mount-layer-";
-/// A checksum of the image layers below them. The controller sets it.
-pub const BASE_LAYERS_LABEL: &str = "bellows-base-layers";
 /// The name and the digest by which a service's stored layer is known, if they are not those of its image.
 const LAYER_IMAGE_LABEL: &str = "bellows-layer-image";
 
@@ -108,42 +101,17 @@ impl AppSpec {
         Some(Self { template, ..Self::default() })
     }
 
-    /// Takes over the stored layer of a running revision whose image differs only in the bind mounts built into it.
-    pub fn keep_layer_image_of<'a>(&mut self, running: impl IntoIterator<Item = &'a Self>) {
+    /// Makes its stored layer known by the same image as that of `earlier`, or else by its own.
+    pub fn take_layer_image_of(&mut self, earlier: Option<&Self>) {
         self.labels.remove(LAYER_IMAGE_LABEL);
-        let mut stored = running.into_iter().filter(|one| one.layer_spec().is_some() && self.layer_spec().is_some());
-        let image = stored.find(|one| self.has_base_image_of(one)).map(Self::layer_image);
-        if let Some((name, digest)) = image.filter(|image| *image != self.layer_image()) {
-            self.labels.insert(LAYER_IMAGE_LABEL.to_owned(), format!("{name} {digest}").trim_end().to_owned());
+        if let Some((name, digest)) = earlier.map(Self::layer_image).filter(|image| *image != self.layer_image()) {
+            self.labels.insert(LAYER_IMAGE_LABEL.to_owned(), format!("{name} {digest}"));
         }
     }
 
     fn layer_image(&self) -> (&str, &str) {
-        match (self.labels.get(LAYER_IMAGE_LABEL), self.labels.get(BASE_IMAGE_LABEL)) {
-            (Some(label), _) => label.split_once(' ').unwrap_or((label, "")),
-            (None, Some(base)) => (base, self.labels.get(BASE_LAYERS_LABEL).map_or("", String::as_str)),
-            (None, None) => (&self.template.main.image, &self.template.main.image_digest),
-        }
-    }
-
-    /// Compares what both specs tell. Version 0.4 has recorded nothing about the image under the bind mounts.
-    fn has_base_image_of(&self, earlier: &Self) -> bool {
-        let (new, old) = (&self.template.main, &earlier.template.main);
-        if (&new.image, &new.image_digest) == (&old.image, &old.image_digest) {
-            return true;
-        }
-        let layers = self.labels.get(BASE_LAYERS_LABEL).zip(earlier.labels.get(BASE_LAYERS_LABEL));
-        match (self.labels.get(BASE_IMAGE_LABEL), earlier.labels.get(BASE_IMAGE_LABEL)) {
-            _ if let Some((new, old)) = layers => new == old,
-            (None, None) => false,
-            (Some(base), None) => is_same_image(base, &old.image) || new.image == old.image,
-            (base, Some(old_base)) => is_same_image(base.unwrap_or(&new.image), old_base),
-        }
-    }
-
-    /// Returns the targets of the bind mounts that are built into its image.
-    pub fn mounts_in_image(&self) -> impl Iterator<Item = &str> {
-        self.labels.iter().filter(|(key, _)| key.starts_with(MOUNT_LAYER_LABEL)).map(|(_, target)| target.as_str())
+        let labelled = self.labels.get(LAYER_IMAGE_LABEL).and_then(|label| label.split_once(' '));
+        labelled.unwrap_or((&self.template.main.image, &self.template.main.image_digest))
     }
 
     /// Returns whether replicas of both specs use the same stored layer.

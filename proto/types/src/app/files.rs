@@ -1,4 +1,4 @@
-//! Read-only files and folders whose content is part of the spec.
+//! Read-only files and folders. Their content is part of the spec, or packed into an image of its own if it is large.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,10 @@ use super::mounts::is_mount_path;
 use super::validate::Validator;
 
 pub const MAX_FOLDER_ENTRIES: usize = 1_024;
+/// The file or folder in an image of packed files.
+pub const PACKED_PATH: &str = "/file";
 
-/// At most one of `content`, `data` and `entries` is set.
+/// At most one of `content`, `data`, `entries` and `packed` has something.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileMount {
     pub path: String,
@@ -20,6 +22,9 @@ pub struct FileMount {
     /// Makes it a folder. Folders come before what they contain.
     #[serde(default)]
     pub entries: Option<Vec<DeclaredEntry>>,
+    /// Digest of an image that has the content. `entries` is an empty list if that is a folder.
+    #[serde(default)]
+    pub packed: Option<String>,
     pub mode: u32,
     /// `USER[:GROUP]` of the image. Empty: the app's user.
     pub owner: String,
@@ -50,6 +55,8 @@ impl FileMount {
         let has_one = kinds.into_iter().filter(|is_set| *is_set).count() <= 1;
         validator.require(has_one, field, "has several kinds of content", "set a text, bytes or entries");
         let entries = self.entries.as_deref().unwrap_or_default();
+        let is_empty = self.content.is_empty() && self.data.is_empty() && entries.is_empty();
+        validator.require(is_empty || self.packed.is_none(), field, "is packed and has content", "remove one of them");
         if entries.len() > MAX_FOLDER_ENTRIES {
             let problem = format!("has more than {MAX_FOLDER_ENTRIES} entries");
             return validator.reject(field, problem, "put the folder into the image");
@@ -82,7 +89,7 @@ mod wire {
     use super::{DeclaredContent, DeclaredEntry, FileMount};
 
     impl From<FileMount> for proto::FileMount {
-        fn from(FileMount { path, content, data, entries, mode, owner }: FileMount) -> Self {
+        fn from(FileMount { path, content, data, entries, packed, mode, owner }: FileMount) -> Self {
             let entry = |DeclaredEntry { path, mode, content }| {
                 let content = match content {
                     DeclaredContent::Folder => None,
@@ -92,12 +99,12 @@ mod wire {
                 proto::FolderEntry { path, mode, content }
             };
             let folder = entries.map(|all| proto::Folder { entries: all.into_iter().map(entry).collect() });
-            Self { path, content, data, folder, mode, owner }
+            Self { path, content, data, folder, packed: packed.unwrap_or_default(), mode, owner }
         }
     }
 
     impl From<proto::FileMount> for FileMount {
-        fn from(proto::FileMount { path, content, data, folder, mode, owner }: proto::FileMount) -> Self {
+        fn from(proto::FileMount { path, content, data, folder, packed, mode, owner }: proto::FileMount) -> Self {
             let entry = |proto::FolderEntry { path, mode, content }| {
                 let content = match content {
                     None => DeclaredContent::Folder,
@@ -107,7 +114,8 @@ mod wire {
                 DeclaredEntry { path, mode, content }
             };
             let entries = folder.map(|folder| folder.entries.into_iter().map(entry).collect());
-            Self { path, content, data, entries, mode, owner }
+            let packed = Some(packed).filter(|digest| !digest.is_empty());
+            Self { path, content, data, entries, packed, mode, owner }
         }
     }
 }

@@ -61,6 +61,9 @@ pub struct VolumeMount {
     pub no_copy: bool,
     #[serde(default)]
     pub on_new_image: OnNewImage,
+    /// `USER[:GROUP]` of the image who gets the volume while it is empty. Empty: a user who can write there.
+    #[serde(default)]
+    pub owner: String,
 }
 
 /// What happens when a new image has other files at the path of a volume.
@@ -360,19 +363,21 @@ mod wire {
                 let SecretMount { name, file, env, mode, owner, signal, template, fixed_version: _ } = mount.clone();
                 proto::SecretMount { name, version, file, env, mode, owner, signal, template }
             };
-            let volume = |VolumeMount { name, path, shared, read_only, no_copy, on_new_image }| proto::VolumeMount {
-                size_bytes: self.volume_size(&name).0,
-                name,
-                path,
-                shared,
-                read_only,
-                no_copy,
-                on_new_image: i32::from(match on_new_image {
-                    OnNewImage::Keep => proto::OnNewImage::Unspecified,
-                    OnNewImage::Stop => proto::OnNewImage::Stop,
-                    OnNewImage::Update => proto::OnNewImage::Update,
-                }),
-            };
+            let volume =
+                |VolumeMount { name, path, shared, read_only, no_copy, on_new_image, owner }| proto::VolumeMount {
+                    size_bytes: self.volume_size(&name).0,
+                    name,
+                    path,
+                    shared,
+                    read_only,
+                    no_copy,
+                    owner,
+                    on_new_image: i32::from(match on_new_image {
+                        OnNewImage::Keep => proto::OnNewImage::Unspecified,
+                        OnNewImage::Stop => proto::OnNewImage::Stop,
+                        OnNewImage::Update => proto::OnNewImage::Update,
+                    }),
+                };
             let folder = |HostFolder { source, path, writable }| proto::HostFolder { source, path, writable };
             let in_memory = |TmpfsMount { path, size_bytes }| proto::TmpfsMount { path, size_bytes };
             Some(proto::Mounts {
@@ -402,6 +407,7 @@ mod wire {
                 shared: mount.shared,
                 read_only: mount.read_only,
                 no_copy: mount.no_copy,
+                owner: mount.owner,
             };
             let folder = |proto::HostFolder { source, path, writable }| HostFolder { source, path, writable };
             let in_memory = |proto::TmpfsMount { path, size_bytes }| TmpfsMount { path, size_bytes };

@@ -13,7 +13,7 @@ use bellows_testkit::needs;
 use super::{MIB, ShellNode, mount};
 use crate::support::put;
 
-const COPY: VolumeMountOptions = VolumeMountOptions { read_only: false, no_copy: false, shared: false };
+const COPY: VolumeMountOptions = VolumeMountOptions { read_only: false, no_copy: false, shared: false, owner: None };
 const NO_COPY: VolumeMountOptions = VolumeMountOptions { no_copy: true, ..COPY };
 const READ_ONLY: VolumeMountOptions = VolumeMountOptions { read_only: true, ..COPY };
 const SHARED: VolumeMountOptions = VolumeMountOptions { shared: true, ..COPY };

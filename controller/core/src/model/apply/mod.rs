@@ -255,7 +255,8 @@ impl Application<'_> {
             let has_own =
                 || self.model.images.get(&super::owned_key(tenant, name)).is_some_and(|own| own.digest == image.digest);
             let needs_shared = || self.model.access.isolated(&app.current.spec.tenant).is_none() || !has_own();
-            app.current.spec.template.main.image_digest == image.digest
+            let spec = &app.current.spec;
+            (spec.template.main.image_digest == image.digest || spec.packed_files().any(|own| own == image.digest))
                 && (owner == tenant || owner.is_none() && needs_shared())
         };
         if let Some(app) = self.model.apps.values().find(uses) {

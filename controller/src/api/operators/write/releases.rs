@@ -14,6 +14,7 @@ use bellows_proto::operator::{
     RestartReplicaResponse, ReviseRequest, Secret,
 };
 use bellows_types::app::{AppSpec, Scale, check_size};
+use bellows_types::image_name::NOT_BUILT;
 use bellows_types::wire::{convert_required, required};
 use bellows_types::{AppId, Generation, ReplicaId};
 use tonic::Status;
@@ -53,6 +54,9 @@ impl Services {
         };
         let volumes: Vec<_> = request.apps.iter().map(|app| app.spec.as_ref()?.image_volumes.clone()).collect();
         let mut apps: Vec<AppRequest> = request.apps.into_iter().map(convert).collect::<Result<_, _>>()?;
+        if !request.dry_run && apps.iter().flat_map(|app| app.spec.packed_files()).any(|digest| digest == NOT_BUILT) {
+            return Err(Status::invalid_argument("large files were not sent; use `bellows apply`"));
+        }
         let secrets = self.project_secrets(by, request.secrets).await?;
         let builds = if request.dry_run { self.planned_builds(by, request.builds)? } else { Vec::new() };
         let specs = apps.iter_mut().map(|app| &mut app.spec).collect();

@@ -88,30 +88,3 @@ fn wrong_inputs_are_named_before_any_build_runs() {
     assert_fails(&without_builder.expect("it was built"), "apt install buildah");
     project.end();
 }
-
-#[test]
-fn large_bind_mounts_of_a_compose_file_become_a_layer_that_follows_changes() {
-    machine(&[&TOOLS[..], &["buildah", "mkfs.ext4"]].concat());
-    let (project, registry) = (BuildProject::new(), TestRegistry::plain());
-    let image = registry.push("base:1", "1", &[]);
-    let mounts = "['./my dump.sql:/seed/all.sql', './site:/srv/site:ro']";
-    project
-        .write("shop/compose.yaml", &format!("services: {{web: {{image: '{image}', scale: 0, volumes: {mounts}}}}}"));
-    project.write("shop/.dockerignore", "site\n");
-    project.write("shop/my dump.sql", &"-".repeat(300_000));
-    for size in [400_000, 500_000] {
-        project.write("shop/site/js/app.js", &";".repeat(size));
-        let applied = project.command("apply -f shop").output().expect("it runs");
-        assert!(applied.status.success(), "{applied:?}");
-        let sizes = project.cluster.dev.cli.run(&[
-            "run",
-            "shop-web",
-            "--",
-            "sh",
-            "-c",
-            "busybox stat -c %s /seed/all.sql /srv/site/js/app.js",
-        ]);
-        assert_eq!(text(&sizes.stdout), format!("300000\n{size}\n"));
-    }
-    project.cluster.end();
-}

@@ -226,7 +226,7 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
 }
 
 #[test]
-fn a_large_writable_folder_travels_in_the_image() {
+fn a_mounted_build_context_travels_in_the_image() {
     machine(&["busybox", "buildah", "mkfs.ext4"]);
     let project = BuildProject::new();
     let cli = &project.cluster.dev.cli;
@@ -253,23 +253,36 @@ fn writable_folders_belong_to_the_user_that_the_service_becomes_and_a_large_one_
         "FROM scratch\nCOPY busybox /bin/sh\nCOPY busybox /bin/\nCOPY --chown=33:33 busybox /www/\nVOLUME /www\n",
     );
     project.must("image build -t localhost/base web");
-    let mounts = "[./themes:/www/themes, ./conf:/conf, ./cache:/cache]";
+    let mounts = "[./themes:/www/themes, ./conf:/conf, ./cache:/cache, ./uploads:/www/uploads, ./out:/out]";
     let service = format!("{{image: localhost/base, init: true, command: busybox sleep 999, volumes: {mounts}}}");
-    let volumes = ["dir-themes", "dir-conf", "dir-cache", "web--www"]
+    let volumes = ["dir-themes", "dir-conf", "dir-cache", "dir-uploads", "dir-out", "web--www"]
         .map(|name| format!("{name}: {{x-bellows: {{size: 16Mi}}}}"))
         .join(", ");
     project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
     ["themes/a", "conf/a", "cache/sub/a"].iter().for_each(|name| project.write(name, "a"));
-    lchown(project.path("cache/sub"), Some(82), Some(82)).expect("the test runs as root");
+    fs::create_dir(project.path("out")).expect("writable");
+    for (folder, owner) in [("cache/sub", 82), ("out", 83)] {
+        lchown(project.path(folder), Some(owner), Some(owner)).expect("the test runs as root");
+    }
 
-    // The folder is small at first, and then travels in the image.
+    // The folder is small at first, and then is packed.
     for (size, expected) in [(1, "-"), (300 << 10, "--"), (301 << 10, "---")] {
         project.write("themes/a", &"a".repeat(size));
         project.must("apply -f . --wait");
-        let script = "echo -n - >>/notes; busybox stat -c %u /www/themes /conf /cache; busybox stat -c %s /www/themes/a; \
-                      busybox cat /notes";
-        assert_eq!(shell(cli, "shop-web", script), format!("33\n0\n82\n{size}\n{expected}"));
+        let script = "echo -n - >>/notes; busybox stat -c %u /www/themes /conf /cache /www/uploads /out; \
+                      busybox stat -c %s /www/themes/a; busybox cat /notes";
+        assert_eq!(shell(cli, "shop-web", script), format!("33\n0\n82\n33\n83\n{size}\n{expected}"));
     }
+
+    // The advice for a data folder that has got a local file keeps what the service has written there.
+    assert_eq!(shell(cli, "shop-web", "echo -n live >/www/uploads/photo"), "");
+    project.write("uploads/local", "local");
+    let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
+    assert!(refusal.contains("mount a named volume dir-uploads"), "{refusal}");
+    let file = fs::read_to_string(project.path("compose.yaml")).expect("readable");
+    project.write("compose.yaml", &file.replace("./uploads", "dir-uploads"));
+    project.must("apply -f . --wait");
+    assert_eq!(shell(cli, "shop-web", "busybox cat /www/uploads/*"), "live");
     project.cluster.end();
 }
 
@@ -299,5 +312,48 @@ fn a_folder_that_crosses_the_size_of_a_copy_changes_only_its_own_files() {
     assert!(apply(400_000).starts_with("two-400000"));
     project.must("rollback shop-web --wait");
     assert!(apply(400_000).starts_with("one-"));
+    assert_eq!(apply(400_001), "one-own-400001\n");
+    project.cluster.end();
+}
+
+#[test]
+fn a_read_only_mount_is_the_same_whatever_its_size() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let mounts = "['./my dump.sql:/seed/all.sql:ro', './site:/www:ro', 'cache:/www/sub/cache']";
+    let service = format!("{{image: busybox, init: true, command: sleep 999, user: '7:8', volumes: {mounts}}}");
+    let volumes = "cache: {x-bellows: {size: 16Mi}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
+    project.write("site/start.sh", "\u{feff}#!/bin/sh\r\n");
+    fs::set_permissions(project.path("site/start.sh"), fs::Permissions::from_mode(0o700)).expect("ours");
+    symlink("/etc/hostname", project.path("site/link")).expect("writable");
+    let changes = |line| {
+        let output = project.command(line).output().expect("it was built");
+        assert!(output.status.success(), "{output:?}");
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).expect("it is JSON")[0]["changed"] == true
+    };
+
+    let script = "cd /www; busybox stat -c '%n %u:%g %a %s' start.sh link app.js /seed/all.sql; echo *; \
+        busybox find app.js -mmin -60; busybox touch new 2>&1; busybox touch sub/cache/new";
+    for size in [9, 300_000, 400_000, 9] {
+        ["my dump.sql", "site/app.js"].iter().for_each(|name| project.write(name, &"-".repeat(size)));
+        assert!(changes("diff -f .") && changes("apply -f . --dry-run") && changes("apply -f . --wait"));
+        let expected = format!(
+            "start.sh 7:8 700 10\nlink 7:8 777 13\napp.js 7:8 644 {size}\n/seed/all.sql 7:8 444 {size}\n\
+             app.js link start.sh sub\napp.js\ntouch: new: Read-only file system\n"
+        );
+        assert_eq!(shell(cli, "shop-web", script), expected);
+
+        // A new checkout has other times.
+        project.write("site/app.js", &"-".repeat(size));
+        assert!(!changes("diff -f .") && !changes("apply -f ."));
+    }
+
+    // The previous revision keeps its files, and those of the one before are deleted.
+    cli.json(&["image", "prune"]);
+    assert_eq!(cli.rows(&["image", "ls"]).len(), 3);
+    project.must("rollback shop-web --wait");
+    assert_eq!(shell(cli, "shop-web", "busybox wc -c </www/app.js"), "400000\n");
     project.cluster.end();
 }

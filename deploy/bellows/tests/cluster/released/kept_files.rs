@@ -155,3 +155,31 @@ fn a_rollback_to_an_image_with_other_files_leaves_the_app_running_with_its_data(
     cli.json(&words("rm wiki --wait"));
     cluster.end();
 }
+
+#[test(alone)]
+fn a_service_with_a_large_mount_in_its_image_keeps_its_files_at_the_next_apply() {
+    machine(&["buildah"]);
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [file, storage, base] = ["compose.yaml", "storage.conf", "base"].map(|name| folder.path().join(name));
+    let root = folder.path().display();
+    fs::write(&storage, format!("[storage]\ndriver = 'vfs'\ngraphroot = '{root}/storage'\nrunroot = '{root}/run'\n"))
+        .and_then(|()| fs::write(folder.path().join("large"), "-".repeat(300_000)))
+        .and_then(|()| fs::create_dir(&base).and_then(|()| fs::copy("/bin/busybox", base.join("busybox"))))
+        .and_then(|_| fs::write(base.join("Dockerfile"), "FROM scratch\nCOPY busybox /bin/sh\nCOPY busybox /bin/"))
+        .expect("writable");
+    let service = "{image: localhost/base, init: true, command: busybox sleep 999, volumes: ['./large:/large:ro']}";
+    fs::write(&file, format!("{{name: shop, services: {{blog: {service}}}}}")).expect("writable");
+    let cluster = upgraded(folder.path(), &[], |old| {
+        for line in ["image build -t localhost/base base", "apply -f compose.yaml --wait"] {
+            let mut command = old.command(&words(line));
+            let output = command.current_dir(&folder).env("CONTAINERS_STORAGE_CONF", &storage).output();
+            assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
+        }
+        write_own_file(old, "shop-blog");
+    });
+    let cli = cluster.cli.clone();
+    cli.json(&["apply", "-f", utf8(&file), "--wait"]);
+    assert_eq!(shell(&cli, "shop-blog", "busybox cat /own; busybox wc -c </large"), "mine300000\n");
+    cli.json(&words("rm shop-blog --wait"));
+    cluster.end();
+}

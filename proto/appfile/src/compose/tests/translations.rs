@@ -163,19 +163,14 @@ fn a_mount_is_left_out_only_if_the_image_has_its_files() {
         &[
             ("build: big\n    volumes: ['./big/src:/app/src:ro']", &["built image's files"]),
             ("build: big\n    volumes: ['./big/src:/app/src']", &["on_new_image: update", "!\nfiles"]),
-            ("volumes: ['./big/src:/site:ro']", &["FROM web", "always: true"]),
+            ("volumes: ['./big/src:/site:ro']", &["image: web", "{from: big/src, path: /site}", "!build"]),
+            ("build: big\n    volumes: ['./big/src:/other:ro']", &["{from: big/src, path: /other}"]),
+            ("build: big\n    volumes: ['./big/models:/app/models']", &["from: big/models", "shop--dir-big-models"]),
+            ("volumes: ['./big/src:/site']\n    scale: 2", &["from: big/src", "is read-only"]),
             (
                 "volumes: ['./conf:/site:ro']\n  b: {image: b, volumes: ['./conf/up:/up']}",
                 &["mount that folder here too"],
             ),
-        ],
-    );
-    check(
-        false,
-        &[
-            ("build: big\n    volumes: ['./big/src:/other:ro']", &["exceeds"]),
-            ("build: big\n    volumes: ['./big/models:/app/models']", &["exceeds"]),
-            ("volumes: ['./big/src:/site']\n    scale: 2", &["add `:ro`"]),
         ],
     );
 }
@@ -233,7 +228,10 @@ fn only_a_plain_service_follows_docker() {
             ),
         ],
     );
-    check(false, &[("volumes: ['./pg:/var/lib/pg']", &["`bellows volume fill shop--web-pg ./pg`"])]);
+    check(
+        false,
+        &[("volumes: ['./pg:/var/lib/pg']", &["named volume dir-pg", "`bellows volume fill shop--dir-pg ./pg`"])],
+    );
 }
 
 #[test]
