@@ -10,7 +10,8 @@ use super::Result;
 use super::log::{change_alone_from_log, change_alone_to_log};
 use super::mounts::{volumes_from_log, volumes_to_log};
 
-pub(super) const PHASES: [(OperationPhase, wire::Phase); 11] = [
+pub(super) const PHASES: [(OperationPhase, wire::Phase); 12] = [
+    (OperationPhase::Pulling, wire::Phase::Pulling),
     (OperationPhase::Receiving, wire::Phase::Receiving),
     (OperationPhase::Stopping, wire::Phase::Stopping),
     (OperationPhase::Copying, wire::Phase::Copying),

@@ -179,7 +179,7 @@ fn promised(view: &ClusterView<'_>) -> BTreeMap<NodeId, Bytes> {
         (record.node, view.wanted_size(key) - actual)
     });
     // A target allocates the space when the copy begins.
-    let stopping = view.model.operations.values().filter(|running| running.phase == OperationPhase::Stopping);
+    let stopping = view.model.operations.values().filter(|running| running.phase <= OperationPhase::Stopping);
     let moves =
         stopping.filter_map(|running| running.transfer()).filter(|transfer| transfer.source == TransferSource::Nodes);
     let mut promised: BTreeMap<NodeId, Bytes> = BTreeMap::new();

@@ -91,11 +91,12 @@ pub fn committed(ctx: &mut LeaderContext<'_>, command: &Command, outcome: &Outco
             discard_under_other_id(ctx, adopted);
             accept_running(ctx, adopted.app, UnorderedStart::EarlierLeader);
         }
-        Change::StartOperation(start) => start.with.iter().for_each(|with| {
-            if let Change::SetNodeState { node, .. } = with {
+        Change::StartOperation(start) => {
+            ctx.state.images.prefetch_planned_at = Default::default();
+            if let Some(Change::SetNodeState { node, .. }) = &start.with {
                 node_changed(ctx, *node);
             }
-        }),
+        }
         // There is no operation if the secret had no app when the request arrived.
         Change::SetSecret { key, value: Some(_) } => {
             for release in secret_rollout::releases(&ctx.view(), key) {

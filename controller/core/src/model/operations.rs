@@ -1,9 +1,9 @@
 //! Work of several steps whose phase is in the Raft log, so that a new leader continues or undoes it.
 //!
 //! ```text
-//!   move       Stopping ──▶ Copying ──┐
-//!   restore    Receiving ─▶ Stopping ─┼─ commit: the volumes get their new generations ─▶ Activating ──▶ Succeeded
-//!   adoption   Stopping ──────────────┘
+//!   move       Pulling ──▶ Stopping ──▶ Copying ─┐
+//!   restore    Receiving ─▶ Stopping ────────────┼─ commit: the volumes get their new generations ─▶ Activating ──▶ Succeeded
+//!   adoption   Stopping ─────────────────────────┘
 //!   drain      Moving ──▶ Succeeded          secret   Releasing ──▶ Succeeded          key   Distributing ──▶ Resealing ──▶ Succeeded
 //! ```
 //! Each phase may end in `Failed`, and each but `Activating` in `Cancelled`. Before the commit, the volumes are as they were.
@@ -71,6 +71,7 @@ pub enum TransferSource {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum OperationPhase {
+    Pulling,
     Receiving,
     Stopping,
     Copying,
@@ -104,8 +105,11 @@ impl Work {
         }
     }
 
-    pub fn first_phase(&self) -> OperationPhase {
+    pub(super) fn first_phase(&self, model: &Model) -> OperationPhase {
         match self {
+            Self::Transfer(Transfer { source: TransferSource::Nodes, .. }) if model.group.stores_new_data() => {
+                OperationPhase::Pulling
+            }
             Self::Transfer(Transfer { source: TransferSource::Upload(_), .. }) => OperationPhase::Receiving,
             Self::Transfer(_) => OperationPhase::Stopping,
             Self::Drain(_) => OperationPhase::Moving,

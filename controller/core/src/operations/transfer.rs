@@ -6,6 +6,7 @@ use super::Next;
 use crate::context::ClusterView;
 use crate::model::operations::{OperationPhase, Transfer, TransferSource};
 use crate::model::volumes::VolumeRecord;
+use crate::plan::prefetch;
 use crate::state::operations::PhaseProgress;
 use crate::task::{StagedData, Task};
 
@@ -25,6 +26,7 @@ pub(super) fn next(view: &ClusterView<'_>, transfer: &Transfer, progress: &mut P
         return Next::Wait(format!("{target} is not connected"));
     }
     match progress.phase {
+        OperationPhase::Pulling => pull(view, transfer),
         OperationPhase::Receiving => stage(view, transfer, progress).unwrap_or(Next::Enter(OperationPhase::Stopping)),
         OperationPhase::Stopping => stop(view, transfer),
         OperationPhase::Copying => stage(view, transfer, progress).unwrap_or(Next::Commit { keep_replaced: false }),
@@ -33,6 +35,16 @@ pub(super) fn next(view: &ClusterView<'_>, transfer: &Transfer, progress: &mut P
             None => Next::Enter(OperationPhase::Succeeded),
         },
     }
+}
+
+/// Lets the apps run until the target has their images. A node without disk space for those cannot start them.
+fn pull(view: &ClusterView<'_>, transfer: &Transfer) -> Next {
+    let mut specs = prefetch::running_users(view, transfer).map(|app| &app.serving().spec);
+    let Some(spec) = specs.find(|spec| prefetch::lacks_images(view, transfer.to, spec)) else {
+        return Next::Enter(OperationPhase::Stopping);
+    };
+    let progress = view.state.images.pull(transfer.to, spec).map(|text| format!(": {text}")).unwrap_or_default();
+    Next::Wait(format!("app {} runs on until {} has its image{progress}", spec.name, view.node_name(transfer.to)))
 }
 
 fn activate(view: &ClusterView<'_>, key: &str, record: &VolumeRecord) -> Next {

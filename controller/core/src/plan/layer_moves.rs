@@ -6,7 +6,7 @@
 use bellows_types::capacity::LATE_AFTER;
 use bellows_types::{AppId, AppSpec, NodeId, Reason, Resources, Timestamp};
 
-use super::{REPEAT_AFTER, bookings, failures};
+use super::{REPEAT_AFTER, bookings, failures, prefetch};
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::{Effect, EventKind};
 use crate::model::App;
@@ -114,11 +114,9 @@ pub fn task_ended(ctx: &mut LeaderContext<'_>, task: TaskId, result: &TaskResult
 
 /// Returns whether an old replica keeps serving: the target still pulls the image, or the move is not of its files.
 pub fn keeps_old_replica(view: &ClusterView<'_>, declared: &App) -> bool {
-    let (spec, images) = (&declared.serving().spec, &view.state.images);
+    let spec = &declared.serving().spec;
     move_for(view, declared.id, spec).is_some_and(|moving| {
-        let has_image = images.holders(spec.manifest_digests(), moving.to).any(|node| node == moving.to);
-        (images.nodes.contains_key(&moving.to) && !has_image)
-            || users_of_layer(view, declared.id, spec).next().is_none()
+        prefetch::lacks_images(view, moving.to, spec) || users_of_layer(view, declared.id, spec).next().is_none()
     })
 }
 

@@ -1,15 +1,16 @@
 //! Keeps the images of apps that scale to zero on some nodes, so that the first request does not wait for a download.
-//! The node to which a service's files move gets the image too, which shortens the stop.
+//! The node to which a service's files or volumes move gets the images too, before the service stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellows_types::Millis;
+use bellows_types::{AppSpec, Millis};
 
 use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::ids::{NodeId, SessionId};
 use crate::input::ImageReport;
 use crate::model::App;
+use crate::model::operations::{Operation, Transfer, TransferSource};
 use crate::placement::filters::out_of_service;
 
 /// One of them may fail or be full.
@@ -20,6 +21,7 @@ const INTERVAL: Millis = Millis(2_000);
 pub fn reported(ctx: &mut LeaderContext<'_>, node: NodeId, session: SessionId, report: ImageReport) {
     if is_open(&ctx.view(), node, session) {
         ctx.state.images.update(node, session, report);
+        ctx.state.operations.due |= !ctx.model.operations.is_empty();
     }
 }
 
@@ -35,12 +37,12 @@ pub fn plan(ctx: &mut LeaderContext<'_>) {
     ctx.state.images.prefetch_planned_at = ctx.now;
     forget_disconnected(ctx);
     let mut wanted: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
-    for app in ctx.model.apps.values() {
-        for node in nodes_for(&ctx.view(), app) {
-            let manifest =
-                ctx.state.node(node).and_then(|status| app.serving().spec.manifest_for(status.facts.architecture));
-            wanted.entry(node).or_default().extend(manifest.map(str::to_owned));
-        }
+    let view = ctx.view();
+    let kept = view.model.apps.values().flat_map(|app| nodes_for(&view, app).into_iter().map(move |node| (node, app)));
+    let moves = view.model.operations.values().filter_map(Operation::transfer);
+    let moving = moves.flat_map(|transfer| running_users(&view, transfer).map(|app| (transfer.to, app)));
+    for (node, app) in kept.chain(moving) {
+        wanted.entry(node).or_default().extend(needed_on(&view, node, &app.serving().spec).map(str::to_owned));
     }
     for (node, status) in &mut ctx.state.images.nodes {
         let images = wanted.remove(node).unwrap_or_default();
@@ -53,6 +55,23 @@ pub fn plan(ctx: &mut LeaderContext<'_>) {
             status.kept = Some(images);
         }
     }
+}
+
+fn needed_on<'s>(view: &ClusterView<'_>, node: NodeId, spec: &'s AppSpec) -> impl Iterator<Item = &'s str> + use<'s> {
+    let architecture = view.state.node(node).map(|status| status.facts.architecture);
+    architecture.into_iter().flat_map(|architecture| spec.needed_manifests_for(architecture))
+}
+
+/// Returns whether a node would have to pull something before a replica starts there.
+pub fn lacks_images(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> bool {
+    let Some(status) = view.state.images.nodes.get(&node) else { return false };
+    needed_on(view, node, spec).any(|digest| !status.report.ready.contains(digest))
+}
+
+/// Returns the apps that a move stops, and that are to run again afterwards. An app can come up more than once.
+pub fn running_users<'a>(view: &ClusterView<'a>, transfer: &Transfer) -> impl Iterator<Item = &'a App> {
+    let keys = transfer.volumes.keys().filter(|_| transfer.source == TransferSource::Nodes);
+    keys.flat_map(|key| view.volume_users(key)).filter(|app| app.run.is_none() && !app.runs.is_stopped)
 }
 
 /// Returns the nodes that keep an app's image. Those that have it come first; the digest spreads different images over the others.

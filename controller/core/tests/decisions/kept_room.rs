@@ -5,7 +5,7 @@ mod revisions_that_never_ran;
 
 use bellows_core::Config;
 use bellows_core::ids::NodeId;
-use bellows_core::input::{ExitStatus, Request};
+use bellows_core::input::{ExitStatus, ImageReport, Input, Request};
 use bellows_core::model::command::Outcome;
 use bellows_types::app::{Constraint, ConstraintOperator, Scale, ScalingPolicy};
 use bellows_types::capacity::AppBooking;
@@ -125,6 +125,29 @@ fn a_move_needs_room_for_all_replicas() {
     assert!(format!("{outcome:?}").contains("for the app's 4 replicas"), "{outcome:?}");
     cluster.request(scale("db", 2));
     assert!(matches!(move_volume(&mut cluster), Some(Outcome::Operation { .. })));
+}
+
+#[test]
+fn a_move_stops_no_app_until_the_target_has_its_image() {
+    let mut cluster = cluster();
+    apply_with_new_volume(&mut cluster, db("one"));
+    cluster.run(Millis(8_000));
+    cluster.accept(Request::RaiseFeatureLevel { offered: bellows_types::feature_level::LATEST });
+    let (node, image) = (add_target(&mut cluster, 2_000), db("one").template.main.image_digest);
+    let session = cluster.agents[&node].session.expect("it is connected");
+    let pulls = [(image.clone(), "the disk is full".to_owned())].into();
+    cluster.step(Input::Images { node, session, report: ImageReport { pulls, ..ImageReport::default() } });
+    move_volume(&mut cluster);
+    cluster.run(Millis(60_000));
+    assert_eq!((count(&cluster, "db"), &cluster.kept_images[&node]), (1, &vec![image.clone()]));
+
+    cluster.step(Input::Images {
+        node,
+        session,
+        report: ImageReport { ready: [image].into(), ..ImageReport::default() },
+    });
+    cluster.run(Millis(8_000));
+    assert_eq!((count(&cluster, "db"), cluster.tasks.len()), (0, 1));
 }
 
 #[test]

@@ -25,7 +25,7 @@ impl Application<'_> {
         self.model.last_operation.0 += 1;
         let operation = Operation {
             id: self.model.last_operation,
-            phase: work.first_phase(),
+            phase: work.first_phase(self.model),
             work,
             parent: start.parent,
             by: self.command.by.clone(),
