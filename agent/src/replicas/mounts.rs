@@ -67,6 +67,8 @@ impl ReplicaMounts {
             let chosen = Some(&*volume.owner).filter(|name| !name.is_empty()).map(owner).transpose()?;
             let writer = |(uid, gid): (u32, u32)| match chosen {
                 Some((uid, gid)) => Ok((uid.into(), gid.into())),
+                // A writer that starts later takes the volume from root.
+                None if volume.read_only => Ok((0, 0)),
                 None => writer_of(&image.root, Path::new(&volume.path), (uid, gid)),
             };
             if let Some(source) = mounts.files.iter().find(|file| is_source(file, volume)) {

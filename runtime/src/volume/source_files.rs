@@ -7,7 +7,7 @@
 //!
 //! Containers may use the volume meanwhile, and this runs as the host's root. It therefore follows no link in the volume.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -48,6 +48,9 @@ pub enum SourceFolder<'a> {
 struct Manifest {
     /// By app, the id of the image that was its last source.
     images: BTreeMap<String, String>,
+    /// The apps that have mounted the volume with a source.
+    #[serde(default)]
+    apps: BTreeSet<String>,
     /// By path.
     entries: BTreeMap<String, WrittenEntry>,
 }
@@ -78,6 +81,8 @@ enum SourceKind<'a> {
 
 impl OpenVolume {
     /// Writes what has changed in the source since the last call. An empty volume goes to `owner`.
+    ///
+    /// So does a volume that root has from an app that has started earlier, because root can write in any case.
     pub fn update_from(&self, source: SourceFolder<'_>, app: &str, owner: (u32, u32)) -> io::Result<()> {
         let _lock = PopulateLock::acquire(&self.device.path);
         let name = self.manifest_name()?;
@@ -96,9 +101,12 @@ impl OpenVolume {
                 folder.as_ref().map_or(Ok(Vec::new()), |folder| SourceEntry::all_in(&path_of(folder)))?
             }
         };
+        let owner = entries.iter().find(|entry| entry.is_top()).and_then(|top| top.owner).unwrap_or(owner);
+        let is_further_app = manifest.apps.insert(app.to_owned()) && !before.apps.is_empty();
         if is_empty(&self.root)? {
-            let own = entries.iter().find(|entry| entry.is_top()).and_then(|top| top.owner);
-            set_attributes(&self.root, own.unwrap_or(owner), 0o755)?;
+            set_attributes(&self.root, owner, 0o755)?;
+        } else if is_further_app && owner.0 != 0 && owner_of(&self.root)?.0 == 0 {
+            self.give_written_entries(&before, owner)?;
         }
 
         let mut removed = before.entries.clone();
@@ -117,6 +125,28 @@ impl OpenVolume {
             manifest.entries.remove(path);
         }
         if manifest == before { Ok(()) } else { self.write_manifest(&name, &manifest) }
+    }
+
+    /// Changes the owner of the volume's root last, so that the next call completes an interrupted one.
+    fn give_written_entries(&self, manifest: &Manifest, (user, group): (u32, u32)) -> io::Result<()> {
+        for path in manifest.entries.keys().map(String::as_str).chain(["."]) {
+            let Some(entry) = self.open_within(Path::new(path), OFlags::PATH | OFlags::NOFOLLOW)? else { continue };
+            if owner_of(&entry)?.0 == 0 {
+                let (user, group) = (Some(Uid::from_raw(user)), Some(Gid::from_raw(group)));
+                rustix::fs::chownat(&entry, "", user, group, AtFlags::EMPTY_PATH)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the path is missing, or leads through a link.
+    fn open_within(&self, path: &Path, flags: OFlags) -> io::Result<Option<OwnedFd>> {
+        let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        match rustix::fs::openat2(&self.root, Path::new(".").join(path), flags | OFlags::CLOEXEC, Mode::empty(), within)
+        {
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV) => Ok(None),
+            opened => Ok(Some(opened?)),
+        }
     }
 
     /// Returns a new name if the volume has no manifest.
@@ -173,11 +203,7 @@ impl OpenVolume {
 
     fn remove_if_unchanged(&self, path: &Path, written: &WrittenEntry) -> io::Result<()> {
         let Some((above, name)) = path.parent().zip(path.file_name()) else { return Ok(()) };
-        let (flags, within) = (OFlags::DIRECTORY | OFlags::CLOEXEC, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
-        let parent = match rustix::fs::openat2(&self.root, Path::new(".").join(above), flags, Mode::empty(), within) {
-            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV) => return Ok(()),
-            opened => opened?,
-        };
+        let Some(parent) = self.open_within(above, OFlags::DIRECTORY)? else { return Ok(()) };
         if content_of(&parent, name)?.as_ref() != Some(&written.content) {
             return Ok(());
         }

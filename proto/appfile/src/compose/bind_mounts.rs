@@ -160,10 +160,23 @@ fn is_ignored(draft: &AppDraft<'_>, context: &Path, source: &Path) -> ComposeRes
     Ok(folders.any(|folder| source.starts_with(context.join(folder))))
 }
 
-/// Returns a folder within `source` that is a volume of another service only.
-pub fn foreign_volume_within(draft: &AppDraft<'_>, source: &Path) -> Option<PathBuf> {
-    let mut within = paths_within(&draft.project.bind_sources, source).filter(|folder| *folder != source);
-    within.find(|folder| is_missing_or_empty(folder) && bind_sources(draft.service).all(|own| own != **folder)).cloned()
+/// Returns a folder within or around `source` that is a volume of another service only.
+pub fn foreign_volume_beside(draft: &AppDraft<'_>, source: &Path) -> Option<PathBuf> {
+    let written = &draft.project.written_sources;
+    let within = paths_within(&draft.project.bind_sources, source)
+        .filter(|folder| is_missing_or_empty(folder) || (written.contains(*folder) && folder.is_dir()));
+    // A service that mounts this folder too writes into the volume of this folder.
+    let is_only_here = || {
+        let services = draft.project.model.fields_at("services").iter().map(|(_, service)| service);
+        let mut around = services.filter(|other| written_sources(other).any(|outer| source.starts_with(outer)));
+        around.any(|other| bind_sources(other).all(|own| own != source))
+    };
+    let around = source.ancestors().skip(1).filter_map(|outer| written.get(outer));
+    let around = around.filter(|_| !source.is_file() && is_only_here());
+    within
+        .chain(around)
+        .find(|folder| *folder != source && bind_sources(draft.service).all(|own| own != **folder))
+        .cloned()
 }
 
 pub fn bind_sources(service: &Tree) -> impl Iterator<Item = PathBuf> {

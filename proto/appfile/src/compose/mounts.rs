@@ -117,15 +117,15 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
     let is_writable = !is_set(mount, "read_only")?;
     let translation = bind_mounts::classify(draft, mount, &source, path)?;
     if !matches!(translation, BindTranslation::NodeFolder)
-        && let Some(inner) = bind_mounts::foreign_volume_within(draft, &source)
+        && let Some(other) = bind_mounts::foreign_volume_beside(draft, &source)
     {
-        let inner = draft.project.shown(&inner);
-        draft.findings.note_with(
-            Consequence::Data,
-            mount,
-            &inner,
-            "lacks what other services write there; mount that folder here too",
-        );
+        let text = match other.starts_with(&source) {
+            true => "lacks what other services write there; mount that folder here too",
+            false => {
+                "lacks what other services write through that folder around it; if it needs that, mount that folder instead"
+            }
+        };
+        draft.findings.note_with(Consequence::Data, mount, &draft.project.shown(&other), text);
     }
     let mut note = |detail: &str, text: &str| draft.findings.note_with(Consequence::Data, mount, detail, text);
     match translation {

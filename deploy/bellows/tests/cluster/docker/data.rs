@@ -357,3 +357,23 @@ fn a_read_only_mount_is_the_same_whatever_its_size() {
     assert_eq!(shell(cli, "shop-web", "busybox wc -c </www/app.js"), "400000\n");
     project.cluster.end();
 }
+
+#[test]
+fn a_shared_folder_belongs_to_its_writer_whichever_service_starts_first() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let service = |more: &str| format!("{{image: busybox, init: true, command: sleep 999, {more}}}");
+    let reader = service("user: '101', volumes: ['./app:/app:ro']");
+    let root = service("volumes: ['./app:/app'], depends_on: [reader]");
+    let writer = service("user: '33:33', volumes: ['./app:/app'], depends_on: [root]");
+    let services = format!("{{reader: {reader}, root: {root}, writer: {writer}}}");
+    let volumes = "{dir-app: {x-bellows: {size: 16Mi}}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {services}, volumes: {volumes}}}"));
+    project.write("app/cache/old", "");
+    project.must("apply -f . --wait");
+
+    let cli = &project.cluster.dev.cli;
+    assert_eq!(shell(cli, "shop-writer", "for name in new cache/new cache/old; do echo -n x >/app/$name; done"), "");
+    assert_eq!(shell(cli, "shop-reader", "busybox cat /app/new /app/cache/*"), "xxx");
+    project.cluster.end();
+}

@@ -171,6 +171,9 @@ fn a_mount_is_left_out_only_if_the_image_has_its_files() {
                 "volumes: ['./conf:/site:ro']\n  b: {image: b, volumes: ['./conf/up:/up']}",
                 &["mount that folder here too"],
             ),
+            ("volumes: ['./big:/a:ro']\n  b: {image: b, volumes: ['./big/src:/b']}", &["mount that folder here too"]),
+            ("volumes: ['./big:/a']\n  b: {image: b, volumes: ['./big/src:/b:ro']}", &["mount that folder instead"]),
+            ("volumes: ['./big:/a', './big/src:/a/src']\n  b: {image: b, volumes: ['./big/src:/b:ro']}", &["!instead"]),
         ],
     );
 }
