@@ -7,7 +7,7 @@
 //!
 //! Containers may use the volume meanwhile, and this runs as the host's root. It therefore follows no link in the volume.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -44,18 +44,15 @@ pub enum SourceFolder<'a> {
     Image { root: &'a Path, id: &'a str, path: &'a Path },
 }
 
-#[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Default, Clone, Serialize, Deserialize)]
 struct Manifest {
-    /// By app, the id of the image that was its last source.
-    images: BTreeMap<String, String>,
-    /// The apps that have mounted the volume with a source.
-    #[serde(default)]
-    apps: BTreeSet<String>,
+    /// By app, the id of its last source. An app whose source is unchanged does not undo what another has written.
+    sources: BTreeMap<String, String>,
     /// By path.
     entries: BTreeMap<String, WrittenEntry>,
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct WrittenEntry {
     /// See [`content_of`].
     content: String,
@@ -88,21 +85,21 @@ impl OpenVolume {
         let name = self.manifest_name()?;
         let before = self.read_manifest(&name)?;
         let mut manifest = before.clone();
+        let id = source.id()?;
+        let last = manifest.sources.insert(app.to_owned(), id.clone());
+        if last == Some(id) {
+            return Ok(());
+        }
         let folder;
         let entries = match source {
-            SourceFolder::Entries(entries) => {
-                manifest.images.remove(app);
-                entries.iter().map(SourceEntry::declared).collect()
-            }
-            SourceFolder::Image { id, .. } if manifest.images.get(app).is_some_and(|last| last == id) => return Ok(()),
-            SourceFolder::Image { root, id, path } => {
-                manifest.images.insert(app.to_owned(), id.to_owned());
+            SourceFolder::Entries(entries) => entries.iter().map(SourceEntry::declared).collect(),
+            SourceFolder::Image { root, path, .. } => {
                 folder = image_folder(root, path)?;
                 folder.as_ref().map_or(Ok(Vec::new()), |folder| SourceEntry::all_in(&path_of(folder)))?
             }
         };
         let owner = entries.iter().find(|entry| entry.is_top()).and_then(|top| top.owner).unwrap_or(owner);
-        let is_further_app = manifest.apps.insert(app.to_owned()) && !before.apps.is_empty();
+        let is_further_app = last.is_none() && !before.sources.is_empty();
         if is_empty(&self.root)? {
             set_attributes(&self.root, owner, 0o755)?;
         } else if is_further_app && owner.0 != 0 && owner_of(&self.root)?.0 == 0 {
@@ -124,7 +121,7 @@ impl OpenVolume {
             self.remove_if_unchanged(Path::new(path), old).map_err(|error| explain(path, &error))?;
             manifest.entries.remove(path);
         }
-        if manifest == before { Ok(()) } else { self.write_manifest(&name, &manifest) }
+        self.write_manifest(&name, &manifest)
     }
 
     /// Changes the owner of the volume's root last, so that the next call completes an interrupted one.
@@ -212,6 +209,17 @@ impl OpenVolume {
             Ok(()) | Err(Errno::NOTEMPTY) => Ok(()),
             Err(errno) => Err(errno.into()),
         }
+    }
+}
+
+impl SourceFolder<'_> {
+    fn id(self) -> io::Result<String> {
+        let entries = match self {
+            Self::Image { id, .. } => return Ok(id.to_owned()),
+            Self::Entries(entries) => entries.iter().map(SourceEntry::declared),
+        };
+        let describe = |entry: SourceEntry<'_>| Ok(format!("{:?} {} {}\n", entry.path, entry.mode, entry.content()?));
+        checksum(entries.map(describe).collect::<io::Result<String>>()?.as_bytes())
     }
 }
 

@@ -170,29 +170,35 @@ fn check_not_replaced(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> R
 
 /// Refuses an empty volume within one that Bellows has added. One that follows a source is not empty.
 fn check_not_hidden(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Result<(), Refusal> {
-    let has_source = |mount: &VolumeMount| {
-        mount.on_new_image == OnNewImage::Update
-            || spec.template.main.mounts.files.iter().any(|file| file.path == mount.path)
-    };
     let is_empty_within = |(key, mount): &(String, &VolumeMount)| {
-        is_within(&mount.path, &earlier.path) && !model.volumes.contains_key(key) && !has_source(mount)
+        is_within(&mount.path, &earlier.path)
+            && !model.volumes.contains_key(key)
+            && !spec.template.main.mounts.has_source(mount)
     };
     let hiding = volume_keys(spec).zip(spec.volumes()).find(is_empty_within);
-    let Some((key, VolumeMount { name, path, .. })) = hiding.filter(|_| !spec.disposable.contains(&earlier.path))
-    else {
-        return Ok(());
-    };
-    Err(Refusal::Conflict(format!(
+    let Some((key, new)) = hiding.filter(|_| !spec.disposable.contains(&earlier.path)) else { return Ok(()) };
+    Err(Refusal::Conflict(describe_hiding(model, spec, earlier, &key, new)))
+}
+
+pub(super) fn describe_hiding(
+    model: &Model,
+    spec: &AppSpec,
+    earlier: &VolumeMount,
+    key: &str,
+    new: &VolumeMount,
+) -> String {
+    let VolumeMount { name, path, .. } = new;
+    format!(
         "volume {} keeps the files of {path} already, and the new volume {name} would hide them.\n  \
          to keep them where they are: remove the new mount\n  \
          to move them: make the app stop writing there, such as with its maintenance mode, run `bellows volume fill {} \
          {}:{path}{}`, and apply the file\n  \
          to start empty: run that command with an empty folder",
         earlier.name,
-        key_in_command(&key),
+        key_in_command(key),
         spec.name,
         node_flag(model, spec, earlier),
-    )))
+    )
 }
 
 /// Returns the flag that puts a new volume beside this one, because an app needs all its volumes on one node.

@@ -7,6 +7,7 @@ mod apps;
 mod architectures;
 mod certificates;
 mod defaults;
+mod folder_volumes;
 mod image_defaults;
 mod image_volumes;
 mod migrate;

@@ -3,17 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::mounts::VolumeMount;
-use bellows_types::app::names::dashed;
 use bellows_types::reason::count;
 use bellows_types::{AppId, AppSpec, Bytes, NodeId};
 
-use super::AdmittedApp;
-use super::image_volumes::{is_for_image, node_flag};
+use super::{AdmittedApp, folder_volumes};
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::key_in_command;
 use crate::model::volumes::volume_keys;
-use crate::model::{Model, object_key, split_key};
+use crate::model::{object_key, split_key};
 
 const MAX_LISTED_VOLUMES: usize = 20;
 
@@ -26,13 +24,12 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
     let wanted: BTreeSet<String> = in_projects().flat_map(|spec| volume_keys(spec)).collect();
     in_projects().try_for_each(|spec| {
         let problem = match view.model.app_named(spec) {
-            Some(app) => replaced_volume(&app.current.spec, spec)
-                .or_else(|| renamed_folder(view.model, &app.current.spec, spec, &wanted)),
+            Some(app) => folder_volumes::hidden_files(view.model, &app.current.spec, spec, &wanted),
             None => earlier_name(view, spec, &mentioned).or_else(|| {
                 let pruned = removed.iter().filter_map(|id| view.model.apps.get(id)).map(|app| &app.current.spec);
                 let mut own =
                     pruned.filter(|old| (&old.tenant, &old.template.project) == (&spec.tenant, &spec.template.project));
-                own.find_map(|old| replaced_volume(old, spec))
+                own.find_map(|old| folder_volumes::replaced_volume(old, spec))
             }),
         };
         let misspelled = || {
@@ -78,55 +75,6 @@ fn earlier_name(view: &ClusterView<'_>, spec: &AppSpec, mentioned: &BTreeSet<App
             "app {} also writes to volume {} at {}, and would keep running. If it was renamed, add --prune or remove it; if both should run, apply them together",
             other.name, mount.name, mount.path
         ))
-    })
-}
-
-fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String> {
-    // Only a new mount, which its author has chosen, replaces the volume for a `VOLUME`.
-    let mut writable = before.volumes().iter().filter(|mount| !mount.read_only && !is_for_image(before, mount));
-    let has_files =
-        |spec: &AppSpec, path: &String| spec.template.main.mounts.files.iter().any(|file| file.path == *path);
-    // If it had these files before, its author has chosen the copy by `:ro` or by several replicas, but not by `x-bellows`.
-    let leaves_docker =
-        before.template.like_docker.is_some() && spec.template.like_docker.is_none() && spec.most_replicas() <= 1;
-    let mount = writable.find(|mount| {
-        has_files(spec, &mount.path)
-            && (leaves_docker || !has_files(before, &mount.path))
-            && spec.volumes().iter().all(|kept| kept.path != mount.path)
-    })?;
-    let remedy = match leaves_docker {
-        true => {
-            "Add `like_docker: {}` under `x-bellows` to keep the volume, or first apply the app with `:ro` on this mount"
-        }
-        false => "Move those files away to keep the volume, or first apply the app without this mount",
-    };
-    Some(format!(
-        "{} has the data of volume {}, and would become a read-only copy of local files. {remedy}",
-        mount.path, mount.name
-    ))
-}
-
-/// Finds a new volume in place of that of a bind mount. Under Docker, a renamed folder has what the service wrote there.
-fn renamed_folder(model: &Model, before: &AppSpec, spec: &AppSpec, wanted: &BTreeSet<String>) -> Option<String> {
-    let project = spec.template.project.as_ref()?;
-    let prefix = format!("{}--dir-", dashed(project));
-    let is_left = |(key, old): &(String, &VolumeMount)| {
-        let has_data = model.volumes.get(key).is_some_and(|record| record.is_created());
-        old.name.starts_with(&prefix) && !old.read_only && has_data && !wanted.contains(key)
-    };
-    volume_keys(before).zip(before.volumes()).filter(is_left).find_map(|(old_key, old)| {
-        let (key, new) = volume_keys(spec).zip(spec.volumes()).find(|(_, new)| new.path == old.path)?;
-        let (name, path, node) = (&old.name, &old.path, node_flag(model, spec, old));
-        let (from, to) = (key_in_command(&old_key), key_in_command(&key));
-        (!model.volumes.contains_key(&key)).then(|| {
-            format!(
-                "what the service has written to {path} is in volume {name}, and the new volume {} would start without it.\n  \
-                 to take it along: stop the project, and run `bellows volume backup {from} {name}.zst` and \
-                 `bellows volume restore {to} {name}.zst --from {name}{node}`\n  \
-                 to start without it: run `bellows volume fill {to} FOLDER{node}` with an empty folder",
-                new.name
-            )
-        })
     })
 }
 

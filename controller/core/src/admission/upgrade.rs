@@ -35,8 +35,8 @@ pub fn require_latest(model: &Model, what: &str) -> Result<(), Refusal> {
 
 pub(super) fn check_fields(model: &Model, spec: &AppSpec) -> Result<(), Refusal> {
     let mounts = &spec.template.main.mounts;
-    let has_source = mounts.files.iter().any(|file| mounts.is_source_of_volume(file))
-        || mounts.volumes.iter().any(|volume| volume.on_new_image != OnNewImage::Keep);
+    let has_source =
+        mounts.volumes.iter().any(|volume| mounts.has_source(volume) || volume.on_new_image != OnNewImage::Keep);
     let new = [
         (!spec.disposable.is_empty(), "`disposable`"),
         (has_source, "a volume that follows a folder or an image"),

@@ -35,8 +35,10 @@ pub enum BindTranslation {
 
 /// How the files of a source get into its volume.
 pub enum VolumeFiles {
-    /// The source is empty.
+    /// The source is missing, or is an empty folder for data.
     None,
+    /// The source is empty. If it had files, the volume loses them.
+    Emptied,
     /// As `files` of the app.
     Copy { bytes: usize },
     /// The built image has them.
@@ -216,7 +218,9 @@ fn new_volume(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         return mount
             .refuse(format!("{shown} and {other} overlap, but would be separate volumes; use folders side by side"));
     }
-    Ok(BindTranslation::Volume { key: volume_key(draft, mount, source)?, files: VolumeFiles::None })
+    let key = volume_key(draft, mount, source)?;
+    let follows = source.is_dir() && !is_data(source, target) && is_kept_in_volume(draft, source, &key);
+    Ok(BindTranslation::Volume { key, files: if follows { VolumeFiles::Emptied } else { VolumeFiles::None } })
 }
 
 /// The name must not depend on where the project is checked out.

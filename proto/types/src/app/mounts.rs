@@ -154,6 +154,11 @@ impl Mounts {
         file.entries.is_some() && self.volumes.iter().any(|volume| volume.path == file.path)
     }
 
+    /// Returns whether the volume follows a folder or the image.
+    pub fn has_source(&self, volume: &VolumeMount) -> bool {
+        volume.on_new_image == OnNewImage::Update || self.files.iter().any(|file| file.path == volume.path)
+    }
+
     /// Returns whether something is mounted at this path, or at a folder that contains it.
     pub fn covers(&self, path: &str) -> bool {
         self.paths().iter().any(|(_, mounted)| is_within(path, mounted))

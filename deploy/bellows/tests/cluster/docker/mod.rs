@@ -2,6 +2,7 @@
 //!
 //! Docker's observations are recorded in the cases, so only the slow test needs Docker. With `BELLOWS_UPDATE=1` it writes them.
 
+mod bind_mounts;
 mod case;
 mod data;
 mod full_disk;

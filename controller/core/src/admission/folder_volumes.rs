@@ -1,0 +1,124 @@
+//! Keeps a change of a service's bind mounts from hiding what it has written. Each folder is a volume of its own here,
+//! whereas under Docker all of them show the project's one tree.
+
+use std::collections::BTreeSet;
+
+use bellows_types::AppSpec;
+use bellows_types::app::mounts::{Mounts, VolumeMount, is_within};
+use bellows_types::app::names::{dashed, shortened};
+
+use super::image_volumes::{describe_hiding, is_for_image, node_flag};
+use crate::model::Model;
+use crate::model::volumes::{key_in_command, volume_keys};
+
+/// Returns why the service cannot go from `before` to `spec`. `wanted` has the volumes that the project goes on using.
+pub(super) fn hidden_files(
+    model: &Model,
+    before: &AppSpec,
+    spec: &AppSpec,
+    wanted: &BTreeSet<String>,
+) -> Option<String> {
+    let has_data = |(key, old): &(String, &VolumeMount)| {
+        is_for_folder(before, old) && !old.read_only && model.volumes.get(key).is_some_and(|one| one.is_created())
+    };
+    replaced_volume(before, spec).or_else(|| {
+        volume_keys(before).zip(before.volumes()).filter(has_data).find_map(|(key, old)| {
+            let renamed = renamed_folder(model, spec, &key, old).filter(|_| !wanted.contains(&key));
+            renamed.or_else(|| split_folder(model, spec, old)).or_else(|| merged_folder(spec, old))
+        })
+    })
+}
+
+/// Removes the empty source of a volume, unless it has to delete the files of an earlier source. It would start a rollout.
+pub(super) fn drop_unneeded_sources(model: &Model, spec: &mut AppSpec) {
+    let before = model.app_named(spec).map(|app| &app.current.spec.template.main.mounts.files);
+    let Mounts { files, volumes, .. } = &mut spec.template.main.mounts;
+    files.retain(|file| {
+        let is_empty = file.packed.is_none() && file.entries.as_ref().is_some_and(Vec::is_empty);
+        let is_source = volumes.iter().any(|volume| volume.path == file.path);
+        !is_empty || !is_source || before.into_iter().flatten().any(|old| old.path == file.path)
+    });
+}
+
+/// The name of the project's own folder has no further word, and so only one dash.
+fn is_for_folder(spec: &AppSpec, mount: &VolumeMount) -> bool {
+    let rest = spec.template.project.as_ref().and_then(|project| mount.name.strip_prefix(&dashed(project)));
+    rest.is_some_and(|rest| rest == "-dir" || rest.starts_with("--dir-"))
+}
+
+/// Returns whether `inner` has the folder that `outer` shows at the same path under Docker.
+fn is_subfolder(spec: &AppSpec, inner: &VolumeMount, outer: &VolumeMount) -> bool {
+    let Some(path) = inner.path.strip_prefix(&outer.path).filter(|path| path.starts_with('/')) else { return false };
+    let start = outer.name.strip_suffix("-dir").filter(|_| !outer.name.contains("--"));
+    let start = start.map_or_else(|| outer.name.clone(), |project| format!("{project}--dir"));
+    is_for_folder(spec, outer) && inner.name == shortened(format!("{start}-{}", dashed(path)))
+}
+
+/// Finds a new volume within that of a folder. A mount of other files hides that part under Docker too.
+fn split_folder(model: &Model, spec: &AppSpec, old: &VolumeMount) -> Option<String> {
+    let is_hiding = |(key, new): &(String, &VolumeMount)| {
+        let is_empty =
+            new.path != old.path && is_within(&new.path, &old.path) && !spec.template.main.mounts.has_source(new);
+        !model.volumes.contains_key(key) && (is_empty || is_subfolder(spec, new, old))
+    };
+    let (key, new) = volume_keys(spec).zip(spec.volumes()).find(is_hiding)?;
+    Some(describe_hiding(model, spec, old, &key, new))
+}
+
+/// Finds a folder that loses its own mount, and is then a part of the volume around it.
+fn merged_folder(spec: &AppSpec, old: &VolumeMount) -> Option<String> {
+    let is_dropped = spec.template.main.mounts.paths().iter().all(|(_, path)| *path != old.path);
+    let outer = spec.volumes().iter().find(|outer| is_dropped && is_subfolder(spec, old, outer))?;
+    let VolumeMount { name, path, .. } = old;
+    Some(format!(
+        "what the service has written to {path} is in volume {name}, and volume {} lacks it.\n  \
+         to keep it where it is: go on mounting that folder too\n  \
+         to take it along: run `bellows cp {}:{path} FOLDER` for a copy, apply the project once with `:ro` on that mount, \
+         apply it without the mount, and copy the files back",
+        outer.name, spec.name,
+    ))
+}
+
+pub(super) fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String> {
+    // Only a new mount, which its author has chosen, replaces the volume for a `VOLUME`.
+    let mut writable = before.volumes().iter().filter(|mount| !mount.read_only && !is_for_image(before, mount));
+    let has_files =
+        |spec: &AppSpec, path: &String| spec.template.main.mounts.files.iter().any(|file| file.path == *path);
+    // If it had these files before, its author chooses the copy by `:ro`, but not by `x-bellows` or several replicas.
+    let leaves_docker =
+        before.template.like_docker.is_some() && (spec.template.like_docker.is_none() || spec.most_replicas() > 1);
+    let mount = writable.find(|mount| {
+        has_files(spec, &mount.path)
+            && (leaves_docker || !has_files(before, &mount.path))
+            && spec.volumes().iter().all(|kept| kept.path != mount.path)
+    })?;
+    let remedy = match leaves_docker {
+        true if spec.most_replicas() > 1 => {
+            "Keep one replica to keep the volume, or first apply one with `:ro` on this mount"
+        }
+        true => {
+            "Add `like_docker: {}` under `x-bellows` to keep the volume, or first apply the app with `:ro` on this mount"
+        }
+        false => "Move those files away to keep the volume, or first apply the app without this mount",
+    };
+    Some(format!(
+        "{} has the data of volume {}, and would become a read-only copy of local files. {remedy}",
+        mount.path, mount.name
+    ))
+}
+
+/// Finds a new volume in place of that of a bind mount. Under Docker, a renamed folder has what the service wrote there.
+fn renamed_folder(model: &Model, spec: &AppSpec, old_key: &str, old: &VolumeMount) -> Option<String> {
+    let (key, new) = volume_keys(spec).zip(spec.volumes()).find(|(_, new)| new.path == old.path)?;
+    let (name, path, node) = (&old.name, &old.path, node_flag(model, spec, old));
+    let (from, to) = (key_in_command(old_key), key_in_command(&key));
+    (!model.volumes.contains_key(&key)).then(|| {
+        format!(
+            "what the service has written to {path} is in volume {name}, and the new volume {} would start without it.\n  \
+             to take it along: stop the project, and run `bellows volume backup {from} {name}.zst` and \
+             `bellows volume restore {to} {name}.zst --from {name}{node}`\n  \
+             to start without it: run `bellows volume fill {to} FOLDER{node}` with an empty folder",
+            new.name
+        )
+    })
+}

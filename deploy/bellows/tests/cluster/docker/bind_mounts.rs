@@ -1,0 +1,278 @@
+//! Bind mounts of any size, as copies and as volumes that follow their folder.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+
+use crate::builds::BuildProject;
+use crate::support::cli::text;
+use crate::support::machine;
+use crate::together::shell;
+
+#[test]
+fn a_writable_folder_gets_only_the_changes_of_its_source() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let service = "image: busybox, init: true, command: sleep 999, user: '7'";
+    let services =
+        format!("web: {{{service}, volumes: [./conf:/conf]}}, reader: {{{service}, volumes: ['./conf:/conf:ro']}}");
+    let volumes = "dir-conf: {x-bellows: {size: 16Mi}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{{services}}}, volumes: {{{volumes}}}}}"));
+    for name in ["same", "edited", "deleted", "both", "dropped", "dropped-edited", "sub/changed", "link/file"] {
+        project.write(&format!("conf/{name}"), "source\n");
+    }
+    let apply = || {
+        let applied = project.command("apply -f . --wait").output().expect("it was built");
+        assert!(applied.status.success(), "{applied:?}");
+    };
+    apply();
+    let outside = project.path("outside");
+    fs::create_dir(&outside).expect("writable");
+    let script = format!(
+        "cd /conf; for name in created sub/created edited both dropped-edited; do echo service >$name; done; \
+         busybox rm -r deleted link; busybox ln -s {} link",
+        outside.display()
+    );
+    assert_eq!(shell(cli, "shop-web", &script), "");
+
+    for name in ["both", "sub/changed", "added", "link/file"] {
+        project.write(&format!("conf/{name}"), "new\n");
+    }
+    fs::set_permissions(project.path("conf/edited"), fs::Permissions::from_mode(0o755)).expect("ours");
+    ["dropped", "dropped-edited"]
+        .iter()
+        .for_each(|name| fs::remove_file(project.path("conf").join(name)).expect("ours"));
+    apply();
+    let expected = ".both.replaced-RANDOM:service added:new both:new created:service dropped-edited:service edited:service \
+        link/file:new same:source sub/changed:new sub/created:service";
+    let list =
+        "cd /conf; echo $(busybox grep -r . .both* * | busybox sed -E 's/-[0-9a-f]{16}:/-RANDOM:/' | busybox sort)";
+    assert_eq!([shell(cli, "shop-web", list).trim(), shell(cli, "shop-reader", list).trim()], [expected; 2]);
+    assert_eq!(outside.read_dir().expect("readable").count(), 0, "the service's link was followed");
+
+    // A renamed folder is refused until its volume has the service's files.
+    fs::rename(project.path("conf"), project.path("etc")).expect("ours");
+    let file = fs::read_to_string(project.path("compose.yaml")).expect("readable");
+    project.write("compose.yaml", &file.replace("./conf", "./etc").replace("dir-conf", "dir-etc"));
+    let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
+    let steps: Vec<_> = refusal.split('`').filter_map(|part| part.strip_prefix("bellows ")).take(2).collect();
+    assert_eq!(steps.len(), 2, "{refusal}");
+    for step in steps {
+        let output = project.command(step).output().expect("it was built");
+        assert!(output.status.success(), "{step}: {output:?}");
+    }
+    apply();
+    assert_eq!(shell(cli, "shop-web", list).trim(), expected);
+    project.cluster.end();
+}
+
+#[test]
+fn a_mounted_build_context_travels_in_the_image() {
+    machine(&["busybox", "buildah", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    project.write("web/Dockerfile", "FROM scratch\nCOPY . /app\nCOPY busybox /bin/sh\nCOPY busybox /bin/\n");
+    let service = "{build: web, init: true, command: busybox sleep 999, volumes: [./web:/app]}";
+    let volumes = "dir-web: {x-bellows: {size: 32Mi}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
+    for (code, expected) in [("one", "one-"), ("two", "two--")] {
+        project.write("web/code", code);
+        let applied = project.command("apply -f . --build --wait").output().expect("it was built");
+        assert!(applied.status.success(), "{applied:?}");
+        assert_eq!(shell(cli, "shop-web", "echo -n - >>/app/upload; busybox cat /app/code /app/upload"), expected);
+    }
+    project.cluster.end();
+}
+
+#[test]
+fn writable_folders_belong_to_the_user_that_the_service_becomes_and_a_large_one_changes_no_other_file() {
+    machine(&["busybox", "buildah", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    project.write(
+        "web/Dockerfile",
+        "FROM scratch\nCOPY busybox /bin/sh\nCOPY busybox /bin/\nCOPY --chown=33:33 busybox /www/\nVOLUME /www\n",
+    );
+    project.must("image build -t localhost/base web");
+    let mounts = "[./themes:/www/themes, ./conf:/conf, ./cache:/cache, ./uploads:/www/uploads, ./out:/out]";
+    let service = format!("{{image: localhost/base, init: true, command: busybox sleep 999, volumes: {mounts}}}");
+    let volumes = ["dir-themes", "dir-conf", "dir-cache", "dir-uploads", "dir-out", "web--www"]
+        .map(|name| format!("{name}: {{x-bellows: {{size: 16Mi}}}}"))
+        .join(", ");
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
+    ["themes/a", "conf/a", "cache/sub/a"].iter().for_each(|name| project.write(name, "a"));
+    fs::create_dir(project.path("out")).expect("writable");
+    for (folder, owner) in [("cache/sub", 82), ("out", 83)] {
+        lchown(project.path(folder), Some(owner), Some(owner)).expect("the test runs as root");
+    }
+
+    // The folder is small at first, and then is packed.
+    for (size, expected) in [(1, "-"), (300 << 10, "--"), (301 << 10, "---")] {
+        project.write("themes/a", &"a".repeat(size));
+        project.must("apply -f . --wait");
+        let script = "echo -n - >>/notes; busybox stat -c %u /www/themes /conf /cache /www/uploads /out; \
+                      busybox stat -c %s /www/themes/a; busybox cat /notes";
+        assert_eq!(shell(cli, "shop-web", script), format!("33\n0\n82\n33\n83\n{size}\n{expected}"));
+    }
+
+    // The advice for a data folder that has got a local file keeps what the service has written there.
+    assert_eq!(shell(cli, "shop-web", "echo -n live >/www/uploads/photo"), "");
+    project.write("uploads/local", "local");
+    let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
+    assert!(refusal.contains("mount a named volume dir-uploads"), "{refusal}");
+    let file = fs::read_to_string(project.path("compose.yaml")).expect("readable");
+    project.write("compose.yaml", &file.replace("./uploads", "dir-uploads"));
+    project.must("apply -f . --wait");
+    assert_eq!(shell(cli, "shop-web", "busybox cat /www/uploads/*"), "live");
+    project.cluster.end();
+}
+
+#[test]
+fn a_folder_that_crosses_the_size_of_a_copy_changes_only_its_own_files() {
+    machine(&["busybox", "buildah", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let build_base = |version: &str| {
+        project.write("web/version", version);
+        project.write("web/Dockerfile", "FROM scratch\nCOPY busybox /bin/sh\nCOPY busybox /bin/\nCOPY version /\n");
+        project.must("image build -t localhost/base web");
+    };
+    let service = "{image: localhost/base, init: true, command: busybox sleep 999, volumes: [./site:/site]}";
+    let volumes = "dir-site: {x-bellows: {size: 16Mi}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
+    let apply = |bytes: usize| {
+        project.write("site/page", &"x".repeat(bytes));
+        project.must("apply -f . --wait");
+        shell(cli, "shop-web", "busybox cat /version /own; busybox wc -c </site/page; echo -n own- >/own")
+    };
+    build_base("one-");
+    apply(400_000);
+    assert_eq!([apply(5), apply(400_000)], ["one-own-5\n", "one-own-400000\n"]);
+
+    build_base("two-");
+    assert!(apply(400_000).starts_with("two-400000"));
+    project.must("rollback shop-web --wait");
+    assert!(apply(400_000).starts_with("one-"));
+    assert_eq!(apply(400_001), "one-own-400001\n");
+    project.cluster.end();
+}
+
+#[test]
+fn a_read_only_mount_is_the_same_whatever_its_size() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let mounts = "['./my dump.sql:/seed/all.sql:ro', './site:/www:ro', 'cache:/www/sub/cache']";
+    let service = format!("{{image: busybox, init: true, command: sleep 999, user: '7:8', volumes: {mounts}}}");
+    let volumes = "cache: {x-bellows: {size: 16Mi}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
+    project.write("site/start.sh", "\u{feff}#!/bin/sh\r\n");
+    fs::set_permissions(project.path("site/start.sh"), fs::Permissions::from_mode(0o700)).expect("ours");
+    symlink("/etc/hostname", project.path("site/link")).expect("writable");
+    let changes = |line| {
+        let output = project.command(line).output().expect("it was built");
+        assert!(output.status.success(), "{output:?}");
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).expect("it is JSON")[0]["changed"] == true
+    };
+
+    let script = "cd /www; busybox stat -c '%n %u:%g %a %s' start.sh link app.js /seed/all.sql; echo *; \
+        busybox find app.js -mmin -60; busybox touch new 2>&1; busybox touch sub/cache/new";
+    for size in [9, 300_000, 400_000, 9] {
+        ["my dump.sql", "site/app.js"].iter().for_each(|name| project.write(name, &"-".repeat(size)));
+        assert!(changes("diff -f .") && changes("apply -f . --dry-run") && changes("apply -f . --wait"));
+        let expected = format!(
+            "start.sh 7:8 700 10\nlink 7:8 777 13\napp.js 7:8 644 {size}\n/seed/all.sql 7:8 444 {size}\n\
+             app.js link start.sh sub\napp.js\ntouch: new: Read-only file system\n"
+        );
+        assert_eq!(shell(cli, "shop-web", script), expected);
+
+        // A new checkout has other times.
+        project.write("site/app.js", &"-".repeat(size));
+        assert!(!changes("diff -f .") && !changes("apply -f ."));
+    }
+
+    // The previous revision keeps its files, and those of the one before are deleted.
+    cli.json(&["image", "prune"]);
+    assert_eq!(cli.rows(&["image", "ls"]).len(), 3);
+    project.must("rollback shop-web --wait");
+    assert_eq!(shell(cli, "shop-web", "busybox wc -c </www/app.js"), "400000\n");
+    project.cluster.end();
+}
+
+#[test]
+fn a_shared_folder_belongs_to_its_writer_whichever_service_starts_first() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let service = |more: &str| format!("{{image: busybox, init: true, command: sleep 999, {more}}}");
+    let reader = service("user: '101', volumes: ['./app:/app:ro']");
+    let root = service("volumes: ['./app:/app'], depends_on: [reader]");
+    let writer = service("user: '33:33', volumes: ['./app:/app'], depends_on: [root]");
+    let services = format!("{{reader: {reader}, root: {root}, writer: {writer}}}");
+    let volumes = "{dir-app: {x-bellows: {size: 16Mi}}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {services}, volumes: {volumes}}}"));
+    project.write("app/cache/old", "");
+    project.must("apply -f . --wait");
+
+    let cli = &project.cluster.dev.cli;
+    assert_eq!(shell(cli, "shop-writer", "for name in new cache/new cache/old; do echo -n x >/app/$name; done"), "");
+    assert_eq!(shell(cli, "shop-reader", "busybox cat /app/new /app/cache/*"), "xxx");
+    project.cluster.end();
+}
+
+#[test]
+fn no_change_of_the_mounts_hides_what_a_service_has_written() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let write_file = |keys: &str| {
+        let service = format!("{{image: busybox, init: true, command: sleep 999, {keys}}}");
+        let volumes = "{dir-app: {x-bellows: {size: 16Mi}}, dir-app-sub: {x-bellows: {size: 16Mi}}}";
+        project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
+    };
+    let refusal = |keys: &str| {
+        write_file(keys);
+        let output = project.command("apply -f .").output().expect("it was built");
+        assert!(!output.status.success(), "{keys}: {output:?}");
+        text(&output.stderr)
+    };
+    let [whole, split] = ["volumes: [./app:/app]", "volumes: [./app:/app, ./app/sub:/app/sub]"];
+    project.write("app/sub/source", "source-");
+    write_file(whole);
+    project.must("apply -f . --wait");
+    assert_eq!(shell(cli, "shop-web", "echo -n upload >/app/sub/upload"), "");
+
+    assert!(refusal(&format!("{whole}, scale: 2")).contains("Keep one replica"));
+    let advice = refusal(split);
+    let fill = advice.split('`').find_map(|part| part.strip_prefix("bellows ")).expect("it names a command");
+    project.must(&format!("{fill} --size 16Mi"));
+    project.must("apply -f . --wait");
+    assert_eq!(shell(cli, "shop-web", "busybox cat /app/sub/*"), "source-upload");
+    assert!(refusal(whole).contains("go on mounting that folder"));
+
+    // A folder that has lost its last file is still a source.
+    write_file(split);
+    fs::remove_file(project.path("app/sub/source")).expect("ours");
+    project.must("apply -f . --wait");
+    assert_eq!(shell(cli, "shop-web", "busybox cat /app/sub/*"), "upload");
+    project.cluster.end();
+}
+
+#[test]
+fn a_restart_of_one_service_undoes_no_rollback_of_a_shared_folder() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let service = "{image: busybox, init: true, command: sleep 999, volumes: [./app:/app]}";
+    let volumes = "{dir-app: {x-bellows: {size: 16Mi}}}";
+    project.write(
+        "compose.yaml",
+        &format!("{{name: shop, services: {{a: {service}, b: {service}}}, volumes: {volumes}}}"),
+    );
+    for code in ["good", "bad"] {
+        project.write("app/code", code);
+        project.must("apply -f . --wait");
+    }
+    project.must("rollback shop-a --wait");
+    project.must("restart shop-b --wait");
+    assert_eq!(shell(&project.cluster.dev.cli, "shop-a", "busybox cat /app/code"), "good");
+    project.cluster.end();
+}
