@@ -37,14 +37,14 @@ pub struct FileSource {
 }
 
 /// A file, folder or link of a [`FileSource`].
-pub struct SourceEntry {
+pub struct LocalEntry {
     /// Relative to the source. Empty for the source itself.
     pub path: String,
     pub mode: u32,
-    pub content: SourceContent,
+    pub content: LocalContent,
 }
 
-pub enum SourceContent {
+pub enum LocalContent {
     Folder,
     Link(String),
     /// A file that the replica gets byte for byte.
@@ -55,7 +55,7 @@ pub enum SourceContent {
 
 impl FileSource {
     /// Returns the source itself, and then all that it contains. Entries are read as they are needed, in no fixed order.
-    pub fn entries(&self) -> impl Iterator<Item = Result<SourceEntry, FileSourceError>> {
+    pub fn entries(&self) -> impl Iterator<Item = Result<LocalEntry, FileSourceError>> {
         let walk = walkdir::WalkDir::new(&self.source).into_iter();
         walk.filter_entry(|found| found.depth() == 0 || !is_macos_metadata(found.path())).map(|found| {
             let found = found.map_err(|error| FileSourceError::Entry {
@@ -66,7 +66,7 @@ impl FileSource {
         })
     }
 
-    fn entry(&self, found: &walkdir::DirEntry) -> io::Result<SourceEntry> {
+    fn entry(&self, found: &walkdir::DirEntry) -> io::Result<LocalEntry> {
         let text = |path: &Path| {
             path.to_str().map(str::to_owned).ok_or_else(|| io::Error::other("the name is not UTF-8; rename it"))
         };
@@ -74,20 +74,20 @@ impl FileSource {
         let path = text(file.strip_prefix(&self.source).unwrap_or(file))?;
         let metadata = if path.is_empty() { fs::metadata(file)? } else { fs::symlink_metadata(file)? };
         let content = match metadata.file_type() {
-            kind if kind.is_dir() => SourceContent::Folder,
+            kind if kind.is_dir() => LocalContent::Folder,
             kind if kind.is_file() => self.file_content(file, &path)?,
-            kind if kind.is_symlink() => SourceContent::Link(text(&fs::read_link(file)?)?),
+            kind if kind.is_symlink() => LocalContent::Link(text(&fs::read_link(file)?)?),
             _ => return Err(io::Error::other("it is a socket, a pipe or a device; move it out of the folder")),
         };
-        Ok(SourceEntry { path, mode: metadata.permissions().mode() & 0o777, content })
+        Ok(LocalEntry { path, mode: metadata.permissions().mode() & 0o777, content })
     }
 
-    fn file_content(&self, file: &Path, path: &str) -> io::Result<SourceContent> {
+    fn file_content(&self, file: &Path, path: &str) -> io::Result<LocalContent> {
         let target = if path.is_empty() { self.target.clone() } else { format!("{}/{path}", self.target) };
         if self.is_binary || !saved_text::may_change(&read_start(file, 3)?, &target) {
-            return Ok(SourceContent::File(file.to_owned()));
+            return Ok(LocalContent::File(file.to_owned()));
         }
-        Ok(SourceContent::Text(saved_text::for_replica(fs::read(file)?, &target)))
+        Ok(LocalContent::Text(saved_text::for_replica(fs::read(file)?, &target)))
     }
 
     /// Returns a mount with the source's default mode. Unless that is too large for an app, it has the content too.
@@ -113,12 +113,12 @@ impl FileSource {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for entry in self.entries() {
-            let SourceEntry { path, mode, content } = entry?;
+            let LocalEntry { path, mode, content } = entry?;
             let content = match content {
-                SourceContent::Folder => None,
-                SourceContent::Link(target) => Some(Content::Link(target)),
-                SourceContent::Text(text) => Some(Content::Data(text)),
-                SourceContent::File(path) => {
+                LocalContent::Folder => None,
+                LocalContent::Link(target) => Some(Content::Link(target)),
+                LocalContent::Text(text) => Some(Content::Data(text)),
+                LocalContent::File(path) => {
                     let start = read_start(&path, MAX_BYTES + 1);
                     Some(Content::Data(start.map_err(|cause| FileSourceError::Entry { path, cause })?))
                 }

@@ -81,7 +81,7 @@ mod tests;
 use bellows_proto::types::AppSpec;
 
 pub use block::Problem;
-pub use file_sources::{FileSource, SourceContent, SourceEntry};
+pub use file_sources::{FileSource, LocalContent, LocalEntry};
 pub use image_build::{BuildNetwork, BuildSecret, ImageBuild};
 pub use pools::parse_pools;
 pub use print::changed_fields;

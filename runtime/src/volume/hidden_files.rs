@@ -25,13 +25,8 @@ impl OpenVolume {
     ///
     /// `id` names the image's content, so that its files are read only once.
     pub fn hides_files_of(&self, image: &Path, id: &str, path: &Path) -> io::Result<bool> {
-        let mut value = [0; 256];
-        let recorded = match rustix::fs::fgetxattr(&self.root, ATTRIBUTE, &mut value) {
-            Err(Errno::NODATA) => None,
-            length => Some(String::from_utf8_lossy(&value[..length?]).into_owned()),
-        };
-        let recorded = recorded.as_deref().and_then(|text| text.split_once(' '));
-        if recorded.is_some_and(|(_, latest)| latest == id) {
+        let recorded = self.recorded_image()?;
+        if recorded.as_ref().is_some_and(|(_, latest)| latest == id) {
             return Ok(false);
         }
 
@@ -41,6 +36,16 @@ impl OpenVolume {
         }
         rustix::fs::fsetxattr(&self.root, ATTRIBUTE, format!("{files} {id}").as_bytes(), XattrFlags::empty())?;
         Ok(false)
+    }
+
+    /// Returns the checksum of the files with which the volume has started, and the latest image that has them.
+    pub(super) fn recorded_image(&self) -> io::Result<Option<(String, String)>> {
+        let mut value = [0; 256];
+        let text = match rustix::fs::fgetxattr(&self.root, ATTRIBUTE, &mut value) {
+            Err(Errno::NODATA) => return Ok(None),
+            length => String::from_utf8_lossy(&value[..length?]).into_owned(),
+        };
+        Ok(text.split_once(' ').map(|(files, id)| (files.to_owned(), id.to_owned())))
     }
 }
 

@@ -8,7 +8,7 @@
 //! | `populate`, `tree_copy` | give an empty volume the image's files |
 //! | `fill` | gives a new volume the files of an archive |
 //! | `hidden_files` | finds out whether a volume would hide files of a new image |
-//! | `source_files` | writes the changes of a source folder into a volume |
+//! | `source_files`, `source_manifest` | write the changes of a source folder into a volume |
 //! | `temporary`, `stored_layer` | make the file system of a writable layer on disk |
 //! | `layer_space` | keeps those within the free space of the disk |
 //! | `stopped_root` | saves the files of a container that has ended |
@@ -22,6 +22,7 @@ mod offline;
 mod populate;
 mod programs;
 mod source_files;
+mod source_manifest;
 mod space;
 mod stopped_root;
 mod stored_layer;

@@ -3,11 +3,12 @@
 //! A manifest in the volume lists what was written. An entry that the source has not changed since is left alone,
 //! whatever the containers did with it. Nothing that they wrote is deleted: if it is in the way, it is renamed.
 //!
+//! The manifest also names each change before it is made. A rollback thus undoes an update that has failed halfway.
+//!
 //! A web server may publish the whole folder. The manifest and the renamed files therefore get random names.
 //!
 //! Containers may use the volume meanwhile, and this runs as the host's root. It therefore follows no link in the volume.
 
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -19,16 +20,16 @@ use std::path::{Path, PathBuf};
 use digest_io::IoWrapper;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Uid};
 use rustix::io::Errno;
-use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::populate::{PopulateLock, image_folder, is_empty, open_folder, path_of};
+use super::source_manifest::{ABSENT, Manifest, PlannedWrite};
 use super::{OpenVolume, tree_copy};
 use crate::mount_spec::{MountedEntry, MountedEntryKind};
 use crate::mounted_folder::{self, set_attributes};
 
 const MANIFEST_PREFIX: &str = ".bellows-source-";
-/// A file is written under this name, and then renamed.
+/// A file is written under this name in the volume's root, and then renamed.
 const UNFINISHED: &str = ".bellows-source.new";
 /// A container can replace the manifest. A real one of this size has about a million entries.
 const MAX_MANIFEST_BYTES: u64 = 256 << 20;
@@ -44,27 +45,10 @@ pub enum SourceFolder<'a> {
     Image { root: &'a Path, id: &'a str, path: &'a Path },
 }
 
-#[derive(Default, Clone, Serialize, Deserialize)]
-struct Manifest {
-    /// By app, the id of its last source. An app whose source is unchanged does not undo what another has written.
-    sources: BTreeMap<String, String>,
-    /// By path.
-    entries: BTreeMap<String, WrittenEntry>,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-struct WrittenEntry {
-    /// See [`content_of`].
-    content: String,
-    mode: u32,
-    /// Apps with different sources can share a volume. Only this one deletes the entry.
-    app: String,
-}
-
-struct SourceEntry<'a> {
-    path: PathBuf,
+pub(super) struct SourceEntry<'a> {
+    pub(super) path: PathBuf,
     kind: SourceKind<'a>,
-    mode: u32,
+    pub(super) mode: u32,
     /// `None`: that of its folder in the volume.
     owner: Option<(u32, u32)>,
 }
@@ -83,15 +67,15 @@ impl OpenVolume {
     pub fn update_from(&self, source: SourceFolder<'_>, app: &str, owner: (u32, u32)) -> io::Result<()> {
         let _lock = PopulateLock::acquire(&self.device.path);
         let name = self.manifest_name()?;
-        let before = self.read_manifest(&name)?;
+        let mut before = self.read_manifest(&name)?;
         let mut manifest = before.clone();
         let id = source.id()?;
         let last = manifest.sources.insert(app.to_owned(), id.clone());
-        if last == Some(id) {
+        if last.as_ref() == Some(&id) {
             return Ok(());
         }
         let folder;
-        let entries = match source {
+        let entries: Vec<_> = match source {
             SourceFolder::Entries(entries) => entries.iter().map(SourceEntry::declared).collect(),
             SourceFolder::Image { root, path, .. } => {
                 folder = image_folder(root, path)?;
@@ -106,20 +90,17 @@ impl OpenVolume {
             self.give_written_entries(&before, owner)?;
         }
 
-        let mut removed = before.entries.clone();
-        for entry in entries.iter().filter(|entry| !entry.is_top() && !is_manifest(entry.path.as_os_str())) {
-            let path = entry.path.to_string_lossy().into_owned();
-            let (old, content) = (removed.remove(&path), entry.content()?);
-            if old.as_ref().is_none_or(|old| old.content != content || old.mode != entry.mode) {
-                let known = [old.as_ref().map(|old| &*old.content), Some(&*content)];
-                self.write_entry(entry, known).map_err(|error| explain(&path, &error))?;
-                manifest.entries.insert(path, WrittenEntry { content, mode: entry.mode, app: app.to_owned() });
+        let entries = entries.into_iter().filter(|entry| !entry.is_top() && !is_manifest(entry.path.as_os_str()));
+        let writes = manifest.take_source(entries, app)?;
+        // A volume that has taken over the files of a replica has those of its image, as that replica has left them.
+        let has_them = before.sources.is_empty() && self.recorded_image()?.is_some_and(|(_, image)| image == id);
+        if !has_them && !writes.is_empty() {
+            before.announce(&writes, app);
+            self.write_manifest(&name, &before)?;
+            for write in &writes {
+                let done = write.entry.as_ref().map_or_else(|| self.delete(write), |entry| self.write(entry, write));
+                done.map_err(|error| explain(&write.path, &error))?;
             }
-        }
-        // In this order, a folder comes after its entries.
-        for (path, old) in removed.iter().rev().filter(|(_, old)| old.app == app) {
-            self.remove_if_unchanged(Path::new(path), old).map_err(|error| explain(path, &error))?;
-            manifest.entries.remove(path);
         }
         self.write_manifest(&name, &manifest)
     }
@@ -170,13 +151,13 @@ impl OpenVolume {
     fn write_manifest(&self, name: &OsStr, manifest: &Manifest) -> io::Result<()> {
         let text = serde_json::to_vec(manifest)?;
         let entry = SourceEntry { path: name.into(), kind: SourceKind::Bytes(&text), mode: 0o644, owner: None };
-        entry.write_unfinished(&self.root)?;
+        self.write_unfinished(&entry, &self.root).map_err(|error| explain(MANIFEST_PREFIX, &error))?;
         rustix::fs::syncfs(&self.root)?;
         Ok(rustix::fs::renameat(&self.root, UNFINISHED, &self.root, name)?)
     }
 
-    /// An existing entry is overwritten only if it has one of the `known` contents.
-    fn write_entry(&self, entry: &SourceEntry<'_>, known: [Option<&str>; 2]) -> io::Result<()> {
+    /// An existing entry is overwritten only if it has a known content.
+    fn write(&self, entry: &SourceEntry<'_>, PlannedWrite { content, old, .. }: &PlannedWrite<'_>) -> io::Result<()> {
         let names = mounted_folder::names(&entry.path)?;
         let Some((name, above)) = names.split_last() else { return Ok(()) };
         let mut parent = self.root.try_clone()?;
@@ -188,23 +169,36 @@ impl OpenVolume {
         }
         let found = content_of(&parent, name)?;
         // A new mode alone is no reason to undo what a container did.
-        if known[0] == known[1] && found.as_deref() != known[1] {
+        if old.content == *content && !old.has(&found) {
             return Ok(());
         }
-        entry.write_unfinished(&parent)?;
-        if found.is_some_and(|found| found == FOLDER || !known.contains(&Some(&found))) {
+        self.write_unfinished(entry, &parent)?;
+        if found == FOLDER || !(old.has(&found) || found == *content) {
             set_aside(&parent, name)?;
         }
-        Ok(rustix::fs::renameat(&parent, UNFINISHED, &parent, *name)?)
+        Ok(rustix::fs::renameat(&self.root, UNFINISHED, &parent, *name)?)
     }
 
-    fn remove_if_unchanged(&self, path: &Path, written: &WrittenEntry) -> io::Result<()> {
-        let Some((above, name)) = path.parent().zip(path.file_name()) else { return Ok(()) };
+    /// Creates a file or a link for the folder `parent` under the name [`UNFINISHED`]. A failure leaves no part of it.
+    fn write_unfinished(&self, entry: &SourceEntry<'_>, parent: &OwnedFd) -> io::Result<()> {
+        let remove = || match rustix::fs::unlinkat(&self.root, UNFINISHED, AtFlags::empty()) {
+            Ok(()) | Err(Errno::NOENT) => Ok(()),
+            Err(errno) => Err(io::Error::from(errno)),
+        };
+        remove()?;
+        let owner = entry.owner.map_or_else(|| owner_of(parent), Ok)?;
+        entry.create_unfinished(&self.root, owner).or_else(|error| remove().and(Err(error)))
+    }
+
+    /// Leaves an entry that a container has changed.
+    fn delete(&self, PlannedWrite { path, old, .. }: &PlannedWrite<'_>) -> io::Result<()> {
+        let Some((above, name)) = Path::new(path).parent().zip(Path::new(path).file_name()) else { return Ok(()) };
         let Some(parent) = self.open_within(above, OFlags::DIRECTORY)? else { return Ok(()) };
-        if content_of(&parent, name)?.as_ref() != Some(&written.content) {
+        let found = content_of(&parent, name)?;
+        if found == ABSENT || !old.has(&found) {
             return Ok(());
         }
-        let kind = if written.content == FOLDER { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        let kind = if found == FOLDER { AtFlags::REMOVEDIR } else { AtFlags::empty() };
         match rustix::fs::unlinkat(&parent, name, kind) {
             Ok(()) | Err(Errno::NOTEMPTY) => Ok(()),
             Err(errno) => Err(errno.into()),
@@ -254,7 +248,7 @@ impl<'a> SourceEntry<'a> {
     }
 
     /// As [`content_of`].
-    fn content(&self) -> io::Result<String> {
+    pub(super) fn content(&self) -> io::Result<String> {
         match &self.kind {
             SourceKind::Folder => Ok(FOLDER.to_owned()),
             SourceKind::Bytes(bytes) => checksum(*bytes),
@@ -263,13 +257,7 @@ impl<'a> SourceEntry<'a> {
         }
     }
 
-    /// Creates a file or a link under the name [`UNFINISHED`].
-    fn write_unfinished(&self, parent: &OwnedFd) -> io::Result<()> {
-        match rustix::fs::unlinkat(parent, UNFINISHED, AtFlags::empty()) {
-            Ok(()) | Err(Errno::NOENT) => {}
-            Err(errno) => return Err(errno.into()),
-        }
-        let owner = self.owner.map_or_else(|| owner_of(parent), Ok)?;
+    fn create_unfinished(&self, parent: &OwnedFd, owner: (u32, u32)) -> io::Result<()> {
         let mut content: Box<dyn Read> = match &self.kind {
             SourceKind::Folder => return Err(io::ErrorKind::IsADirectory.into()),
             SourceKind::Bytes(bytes) => Box::new(*bytes),
@@ -317,17 +305,17 @@ fn random_word() -> String {
     format!("{:016x}", rand::random::<u64>())
 }
 
-/// Returns the checksum of a file, the target of a link, or [`FOLDER`]. `None` if there is no entry.
-fn content_of(parent: &OwnedFd, name: &OsStr) -> io::Result<Option<String>> {
+/// Returns the checksum of a file, the target of a link, [`FOLDER`] or [`ABSENT`].
+fn content_of(parent: &OwnedFd, name: &OsStr) -> io::Result<String> {
     let kind = match rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
-        Err(Errno::NOENT) => return Ok(None),
+        Err(Errno::NOENT) => return Ok(ABSENT.to_owned()),
         found => FileType::from_raw_mode(found?.st_mode),
     };
-    Ok(Some(match kind {
+    Ok(match kind {
         FileType::Directory => FOLDER.to_owned(),
         FileType::Symlink => format!("link {}", rustix::fs::readlinkat(parent, name, Vec::new())?.to_string_lossy()),
         _ => open_file(parent, name)?.map(checksum).transpose()?.unwrap_or_default(),
-    }))
+    })
 }
 
 /// Returns `None` unless it is a regular file. Opening anything else could block, or reach a device.

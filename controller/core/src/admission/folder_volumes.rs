@@ -4,12 +4,14 @@
 use std::collections::BTreeSet;
 
 use bellows_types::AppSpec;
-use bellows_types::app::mounts::{Mounts, VolumeMount, is_within};
+use bellows_types::app::mounts::{Mounts, OnNewImage, VolumeMount, is_within};
 use bellows_types::app::names::{dashed, shortened};
 
-use super::image_volumes::{describe_hiding, is_for_image, node_flag};
-use crate::model::Model;
+use super::image_volumes::{describe_hiding, is_for_image, node_flag, node_of_oldest_replica};
+use crate::context::ClusterView;
+use crate::model::command::Refusal;
 use crate::model::volumes::{key_in_command, volume_keys};
+use crate::model::{App, Model};
 
 /// Returns why the service cannot go from `before` to `spec`. `wanted` has the volumes that the project goes on using.
 pub(super) fn hidden_files(
@@ -27,6 +29,42 @@ pub(super) fn hidden_files(
             renamed.or_else(|| split_folder(model, spec, old)).or_else(|| merged_folder(spec, old))
         })
     })
+}
+
+/// Returns the folders of the image that become volumes, and in which the service has so far written to its layer.
+///
+/// Refuses a volume that cannot take those files over, because several services have some, or none runs.
+pub(super) fn written_in_layer(
+    view: &ClusterView<'_>,
+    app: &App,
+    running: &AppSpec,
+    spec: &AppSpec,
+) -> Result<Vec<String>, Refusal> {
+    let is_written = |(key, mount): &(String, &VolumeMount)| {
+        (mount.on_new_image == OnNewImage::Update && !mount.read_only && !view.model.volumes.contains_key(key))
+            && (running.layer_spec().is_some() && !running.declares_folder(&mount.path))
+    };
+    let mut paths = Vec::new();
+    for (key, mount @ VolumeMount { name, path, .. }) in volume_keys(spec).zip(spec.volumes()).filter(is_written) {
+        let node = node_of_oldest_replica(view, app)?;
+        let is_stranded = match node {
+            Some(_) => mount.shared,
+            None => view.state.volumes.layers_of(app.id).next().is_some(),
+        };
+        if is_stranded {
+            let node = node.map(|node| format!(" --node {}", view.node_name(node))).unwrap_or_default();
+            return Err(Refusal::Conflict(format!(
+                "the new volume {name} would hide what the service has written to {path}.\n  \
+                 if it writes nothing there that it needs: add `:ro` to the mount\n  \
+                 to take the files along: let the service run but stop writing there, run `bellows volume fill {} {}:{path}{node}`, \
+                 and apply the file",
+                key_in_command(&key),
+                spec.name,
+            )));
+        }
+        paths.push(path.clone());
+    }
+    Ok(paths)
 }
 
 /// Removes the empty source of a volume, unless it has to delete the files of an earlier source. It would start a rollout.

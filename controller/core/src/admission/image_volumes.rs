@@ -261,7 +261,9 @@ fn needs_choice(spec: &AppSpec, path: &str) -> Refusal {
 /// Returns the record that new volumes get the files of the app's replica, which has written them into its layer.
 fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> Result<Option<KeptFiles>, Refusal> {
     let Some(app) = view.model.app_named(spec) else { return Ok(None) };
-    let unsaved = undeclared(&as_running(view.model, &app.serving().spec), folders);
+    let running = as_running(view.model, &app.serving().spec);
+    let mut unsaved = undeclared(&running, folders);
+    unsaved.extend(super::folder_volumes::written_in_layer(view, app, &running, spec)?);
     let is_needed = |(key, mount): &(String, &VolumeMount)| {
         !view.model.volumes.contains_key(key)
             && !mount.shared

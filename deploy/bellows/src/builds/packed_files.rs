@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
-use bellows_appfile::{DeclaredApp, FileSource, SourceContent, SourceEntry};
+use bellows_appfile::{DeclaredApp, FileSource, LocalContent, LocalEntry};
 use bellows_image::Store;
 use bellows_image::build::{Content, FileSpec};
 use bellows_proto::operator::ImageToBuild;
@@ -43,7 +43,7 @@ pub(super) async fn provide(
     if apps.iter().all(|app| app.large_files.is_empty()) {
         return Ok(planned);
     }
-    let stored = cluster_images(connection).await?.images;
+    let stored = cluster_images(connection).await.map_err(explain_denial)?.images;
     let mut digests: BTreeMap<String, String> = stored.into_iter().map(|image| (image.name, image.digest)).collect();
     let mut uploader = connection.clone();
     uploader.set_response_timeout(UPLOAD_TIMEOUT);
@@ -52,7 +52,7 @@ pub(super) async fn provide(
         let Some(mounts) = &mut spec.mounts else { continue };
         for source in large_files.iter() {
             let Some(index) = mounts.files.iter().position(|file| file.path == source.target) else { continue };
-            let failed = |failure: Failure| failure.context(&format!("cannot send {}", source.source.display()));
+            let failed = |failure| explain_denial(failure).context(&format!("cannot send {}", source.source.display()));
             let files = list(source, &mounts.files[index], mounts).map_err(failed)?;
             let name = packed_files_name(&spec.tenant, &checksum(&files).map_err(failed)?);
             if !digests.contains_key(&name) && mode != ApplyMode::Diff {
@@ -68,15 +68,22 @@ pub(super) async fn provide(
     Ok(planned)
 }
 
+fn explain_denial(failure: Failure) -> Failure {
+    match failure.is_denied {
+        true => failure.hint("files above 250 KiB are stored as images, so a token for them needs the action images"),
+        false => failure,
+    }
+}
+
 fn list(source: &FileSource, mount: &FileMount, mounts: &Mounts) -> Result<Listing, Failure> {
     let mut files = Listing::new();
     for entry in source.entries() {
-        let SourceEntry { path, mode, content } = entry.map_err(|error| Failure::usage(error.to_string()))?;
+        let LocalEntry { path, mode, content } = entry.map_err(|error| Failure::usage(error.to_string()))?;
         let content = match content {
-            SourceContent::Folder => Content::Folder,
-            SourceContent::Link(target) => Content::Link(target.into()),
-            SourceContent::File(file) => Content::File(file),
-            SourceContent::Text(text) => Content::Bytes(text),
+            LocalContent::Folder => Content::Folder,
+            LocalContent::Link(target) => Content::Link(target.into()),
+            LocalContent::File(file) => Content::File(file),
+            LocalContent::Text(text) => Content::Bytes(text),
         };
         add(&mut files, Path::new(&path), if path.is_empty() { mount.mode } else { mode }, content);
     }

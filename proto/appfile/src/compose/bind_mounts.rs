@@ -1,5 +1,6 @@
 //! Decides what a bind mount becomes. The project's folder is not on the nodes, so it cannot be mounted.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -8,6 +9,7 @@ use bellows_types::shell::shell_word;
 
 use super::dockerfile::{context_folder, is_copied_to};
 use super::draft::{AppDraft, overlapping, paths_within};
+use super::mounts::container_path;
 use super::tree::{ComposeResult, Tree};
 use super::values::{boolean, is_set};
 use crate::file_sources::{FileSource, MAX_BYTES, content_bytes};
@@ -125,10 +127,8 @@ fn is_single(service: &Tree) -> bool {
 /// Returns the sources that a service mounts without `:ro`, if it follows Docker.
 pub fn written_sources(service: &Tree) -> impl Iterator<Item = PathBuf> {
     let follows_docker = is_single(service) && (!service.has("x-bellows") || service.has("x-bellows.like_docker"));
-    let is_written = move |mount: &&Tree| {
-        follows_docker && mount.scalar_at("type") == Some("bind") && matches!(is_set(mount, "read_only"), Ok(false))
-    };
-    service.items_at("volumes").iter().filter(is_written).filter_map(|mount| mount.get("source")).flat_map(Tree::path)
+    let is_written = move |mount: &Tree| follows_docker && matches!(is_set(mount, "read_only"), Ok(false));
+    binds(service).filter_map(move |(source, mount)| is_written(mount).then_some(source))
 }
 
 /// Returns `UID:GID` if the folder or a direct subfolder was given to another user, so that a service can write there.
@@ -143,11 +143,12 @@ pub fn chosen_owner(draft: &AppDraft<'_>, source: &Path) -> Option<String> {
 
 /// A folder may be the volume `key` already. The advice names that volume, so that following it hides no data.
 fn fill_advice(draft: &AppDraft<'_>, source: &Path, key: &str) -> String {
-    let folder = if source.is_dir() { source } else { source.parent().unwrap_or(source) };
-    let for_file = || format!("{}-{}", draft.name, folder.file_name().unwrap_or_default().display());
-    let key = dashed(&if source.is_dir() { key.to_owned() } else { for_file() });
+    if !source.is_dir() {
+        return "move it into a folder of its own, and mount that folder".to_owned();
+    }
+    let key = dashed(key);
     let volume = draft.project.scoped_name(&key);
-    let folder = Path::new(".").join(draft.project.shown(folder));
+    let folder = Path::new(".").join(draft.project.shown(source));
     let folder = shell_word(&folder.display().to_string());
     format!(
         "mount a named volume {key}. If `bellows volume ls` shows {volume}, that has the service's data; otherwise \
@@ -181,9 +182,51 @@ pub fn foreign_volume_beside(draft: &AppDraft<'_>, source: &Path) -> Option<Path
         .cloned()
 }
 
-pub fn bind_sources(service: &Tree) -> impl Iterator<Item = PathBuf> {
+/// Lets a service write to the folders that others read within its own writable one, by mounting them there too.
+///
+/// That would give each folder of configuration files a volume, so it needs a sign that the writes are expected: the
+/// folder is empty and all its mounts are read-only, or the other service has it at the same path.
+pub fn add_implied_mounts(model: &mut Tree) {
+    let all = model.fields_at("services").iter().flat_map(|(_, service)| binds(service));
+    let mut by_source = BTreeMap::<PathBuf, Vec<Tree>>::new();
+    all.for_each(|(source, mount)| by_source.entry(source).or_default().push(mount.clone()));
+    let project = model.file.folder.clone();
+    by_source.retain(|source, _| source.starts_with(&project) && !source.is_file());
+    let target_of = |mount: &Tree| mount.scalar_at("target").map(|path| PathBuf::from(container_path(path)));
+
+    for service in model.children_at("services") {
+        let mut own: BTreeMap<PathBuf, Tree> = binds(service).map(|(source, mount)| (source, mount.clone())).collect();
+        let mut taken: BTreeSet<PathBuf> = service.items_at("volumes").iter().filter_map(target_of).collect();
+        for outer in written_sources(service).collect::<BTreeSet<_>>().into_iter().rev() {
+            for (inner, mounts) in by_source.range(outer.clone()..).take_while(|(inner, _)| inner.starts_with(&outer)) {
+                let within = inner.strip_prefix(&outer).unwrap_or(inner);
+                let Some(target) = target_of(&own[&outer]).map(|folder| folder.join(within)) else { continue };
+                let is_only_read = mounts.iter().all(|mount| matches!(is_set(mount, "read_only"), Ok(true)));
+                let has_same_path = mounts.iter().any(|mount| target_of(mount).as_ref() == Some(&target));
+                let is_expected = match is_missing_or_empty(inner) {
+                    true => is_only_read || has_same_path,
+                    // A writable mount of such a folder would be refused.
+                    false => has_same_path && !is_data(inner, &target.to_string_lossy()) && !has_database(inner),
+                };
+                if is_expected && !own.contains_key(inner) && taken.insert(target.clone()) {
+                    let mut mount = mounts[0].clone();
+                    mount.remove("read_only");
+                    mount.insert("target", mount.holding(target.display().to_string()));
+                    own.insert(inner.clone(), mount.clone());
+                    service.push("volumes", mount);
+                }
+            }
+        }
+    }
+}
+
+fn binds(service: &Tree) -> impl Iterator<Item = (PathBuf, &Tree)> {
     let binds = service.items_at("volumes").iter().filter(|mount| mount.scalar_at("type") == Some("bind"));
-    binds.filter_map(|mount| mount.get("source")).flat_map(Tree::path)
+    binds.filter_map(|mount| Some((mount.get("source")?.path().ok()?, mount)))
+}
+
+pub fn bind_sources(service: &Tree) -> impl Iterator<Item = PathBuf> {
+    binds(service).map(|(source, _)| source)
 }
 
 /// Git cannot store an empty folder, so projects put a file into it.

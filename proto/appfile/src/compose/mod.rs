@@ -82,7 +82,8 @@ fn translate_in_steps(
     findings: &mut ComposeFindings,
 ) -> Option<ComposeProject> {
     let loaded = load::load(files, options, findings);
-    let model = findings.record(loaded).filter(|_| findings.problems.is_empty())?;
+    let mut model = findings.record(loaded).filter(|_| findings.problems.is_empty())?;
+    bind_mounts::add_implied_mounts(&mut model);
     let project = ProjectModel::new(&model, options, findings);
     let project = findings.record(project)?;
     let mut objects = ProjectObjects::default();

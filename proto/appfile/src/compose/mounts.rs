@@ -152,7 +152,10 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
         BindTranslation::Volume { key, files } => {
             let mut volume = unnamed_volume(draft.project, mount, &key);
             let name = volume.scalar_at("name").unwrap_or_default();
-            note(&format!("{shown} is {name}"), "the data is kept in a volume, not in the project's folder");
+            note(
+                &format!("{shown} is {name}"),
+                "what the service writes there is kept in a volume, not in the project's folder",
+            );
             draft.objects.claim(&format!("volume {name}"), &shown, mount)?;
             add_volume_files(draft, mount, files, &mut volume, path)?;
             // A bind mount hides the image's files.
@@ -184,7 +187,11 @@ fn add_volume_files(
             draft.copied_bytes += bytes;
             draft.app.push("files", mount.holding(json!({ "path": path, "from": draft.project.shown(&source) })));
         }
-        VolumeFiles::InImage => volume.set_default("on_new_image", "update"),
+        VolumeFiles::InImage => {
+            let text = "gets its files from the built image, so only `apply --build` brings their changes";
+            draft.findings.note_with(Consequence::Data, mount, &draft.project.shown(&source), text);
+            volume.set_default("on_new_image", "update");
+        }
     }
     Ok(())
 }

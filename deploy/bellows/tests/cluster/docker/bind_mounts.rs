@@ -276,3 +276,63 @@ fn a_restart_of_one_service_undoes_no_rollback_of_a_shared_folder() {
     assert_eq!(shell(&project.cluster.dev.cli, "shop-a", "busybox cat /app/code"), "good");
     project.cluster.end();
 }
+
+#[test]
+fn a_rollback_undoes_a_failed_update_and_no_source_deletes_uploads() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let service = "{image: busybox, init: true, command: sleep 999, volumes: [./site:/site]}";
+    let volumes = "{dir-site: {x-bellows: {size: 16Mi}}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
+    let files = || {
+        shell(&project.cluster.dev.cli, "shop-web", "cd /site; echo $(busybox grep -r . * .*.new 2>&- | busybox sort)")
+    };
+    ["changed", "deleted", "uploads/photo"].iter().for_each(|name| project.write(&format!("site/{name}"), "old\n"));
+    project.must("apply -f . --wait");
+
+    // This is a checkout, which lacks the uploads.
+    fs::remove_file(project.path("site/deleted"))
+        .and_then(|()| fs::remove_dir_all(project.path("site/uploads")))
+        .expect("ours");
+    ["added", "changed"].iter().for_each(|name| project.write(&format!("site/{name}"), "new\n"));
+    project.write("site/large", &"-".repeat(20 << 20));
+    project.must("apply -f .");
+    crate::eventually(|| {
+        let replicas = project.cluster.dev.cli.json(&["replicas", "shop-web", "--ended"]).to_string();
+        replicas.contains("it has no space for").then_some(()).ok_or(replicas)
+    });
+    project.must("rollback shop-web --wait");
+    assert_eq!(files(), "changed:old deleted:old uploads/photo:old\n");
+
+    fs::remove_file(project.path("site/large")).expect("ours");
+    project.must("apply -f . --wait");
+    assert_eq!(files(), "added:new changed:new uploads/photo:old\n");
+    project.cluster.end();
+}
+
+#[test]
+fn a_mounted_build_context_takes_over_what_the_service_has_written_there() {
+    machine(&["busybox", "buildah", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    project.write("web/Dockerfile", "FROM scratch\nCOPY . /app\nCOPY busybox /bin/sh\nCOPY busybox /bin/\n");
+    project.write("web/settings", "source-");
+    let write_file = |names: &[&str], mode: &str| {
+        let service = format!("{{build: web, init: true, command: busybox sleep 999, volumes: ['./web:/app:{mode}']}}");
+        let services = names.iter().map(|name| format!("{name}: {service}")).collect::<Vec<_>>().join(", ");
+        let volumes = "dir-web: {x-bellows: {size: 32Mi}}";
+        project.write("compose.yaml", &format!("{{name: shop, services: {{{services}}}, volumes: {{{volumes}}}}}"));
+    };
+    // Version 0.4 has translated both modes in this way.
+    write_file(&["web"], "ro");
+    project.must("apply -f . --wait");
+    assert_eq!(shell(cli, "shop-web", "echo -n own- >/app/settings; echo -n upload >/app/upload"), "");
+
+    write_file(&["web", "worker"], "rw");
+    let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
+    assert!(refusal.contains("`bellows volume fill shop--dir-web shop-web:/app --node"), "{refusal}");
+    write_file(&["web"], "rw");
+    project.must("apply -f . --wait");
+    assert_eq!(shell(cli, "shop-web", "busybox cat /app/settings /app/upload"), "own-upload");
+    project.cluster.end();
+}

@@ -171,6 +171,14 @@ fn a_mount_is_left_out_only_if_the_image_has_its_files() {
                 "volumes: ['./conf:/site:ro']\n  b: {image: b, volumes: ['./conf/up:/up']}",
                 &["mount that folder here too"],
             ),
+            (
+                "volumes: ['./big:/a']\n  b: {image: b, volumes: ['./big/src:/a/src:ro', './big/new:/b:ro']}",
+                &[
+                    "{name: shop--dir-big-src, copy: false, path: /a/src, shared",
+                    "{name: shop--dir-big-new, copy: false, path: /a/new, shared",
+                    "!lacks",
+                ],
+            ),
             ("volumes: ['./big:/a:ro']\n  b: {image: b, volumes: ['./big/src:/b']}", &["mount that folder here too"]),
             ("volumes: ['./big:/a']\n  b: {image: b, volumes: ['./big/src:/b:ro']}", &["mount that folder instead"]),
             ("volumes: ['./big:/a', './big/src:/a/src']\n  b: {image: b, volumes: ['./big/src:/b:ro']}", &["!instead"]),
