@@ -54,13 +54,15 @@ impl LoopDevice {
         }
     }
 
-    /// Returns the devices whose files are in this folder and have no name.
+    /// Returns the devices with a mounted ext4 whose files are in this folder and have no name.
     pub fn of_unnamed_files(folder: &Path) -> io::Result<Vec<Self>> {
         let prefix = [folder.canonicalize()?.as_os_str().as_bytes(), b"/#"].concat();
         let has_one = |name: &String| {
             fs::read(format!("/sys/block/{name}/loop/backing_file")).is_ok_and(|path| path.starts_with(&prefix))
         };
-        let names = fs::read_dir("/sys/block")?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        // Unlike /sys/block, this lists no idle devices.
+        let names = fs::read_dir("/sys/fs/ext4")?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        let names = names.filter(|name| name.starts_with("loop"));
         // A device can get another file until it is open.
         let open = |name: String| Self::open(&name, false).ok().filter(|_| has_one(&name));
         Ok(names.filter(has_one).filter_map(open).collect())
