@@ -100,7 +100,7 @@ impl StoredState {
         for replica in self.running_replicas() {
             let Some(spec) = live.get(&replica).and_then(|digest| self.specs.find(digest)) else { continue };
             for volume in spec.mounts.iter().flat_map(|mounts| &mounts.volumes) {
-                self.volumes.adopt_claim(replica, &spec.tenant, volume);
+                self.volumes.adopt_claim(replica, spec, volume);
             }
         }
     }

@@ -40,7 +40,7 @@ pub(crate) fn hold_volumes(
     }
     for spec in missing.values().filter_map(|digest| specs.find(digest)) {
         for volume in spec.mounts.iter().flat_map(|mounts| &mounts.volumes) {
-            volumes.adopt_claim(UNMANAGED, &spec.tenant, volume);
+            volumes.adopt_claim(UNMANAGED, spec, volume);
         }
     }
     let volumes = Arc::downgrade(volumes);

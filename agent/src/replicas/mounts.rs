@@ -62,8 +62,7 @@ impl ReplicaMounts {
         let user = (spec.user.uid, spec.user.gid);
         let mut add = |target: &str, source| spec.mounts.push(ContainerMount { target: target.into(), source });
         for volume in &mounts.volumes {
-            let (file, mount) =
-                self.volumes.claim(replica, &app.tenant, volume).map_err(|error| failed(volume, &error))?;
+            let (file, mount) = self.volumes.claim(replica, app, volume).map_err(|error| failed(volume, &error))?;
             let chosen = Some(&*volume.owner).filter(|name| !name.is_empty()).map(owner).transpose()?;
             let writer = |(uid, gid): (u32, u32)| match chosen {
                 Some((uid, gid)) => Ok((uid.into(), gid.into())),

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bellows_agent_core::{Bytes, Fence, ReplicaId};
-use bellows_proto::types::VolumeMount;
+use bellows_proto::types::{AppSpec, VolumeMount};
 use bellows_runtime::volume::{self, OpenVolume, UnmountedVolume};
 use bellows_types::volume::VolumeFileState;
 use bellows_types::{VolumeGeneration, error_chain};
 
 use super::file_lock::{FileLock, FileWork};
 use super::{StoreState, VolumeError, VolumeStore, inode};
+use crate::wire::convert::single_run;
 
 /// A launch waits this long for other work on its volume. Then it fails, and frees its worker thread.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,7 +23,29 @@ pub(crate) const UNMANAGED: ReplicaId = ReplicaId { fence: Fence { incarnation: 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct VolumeClaim {
     generation: VolumeGeneration,
-    shared: bool,
+    access: VolumeAccess,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum VolumeAccess {
+    Exclusive,
+    Shared,
+    /// See [`bellows_types::AppSpec::joins_writer_of`].
+    BesideWriter,
+}
+
+impl VolumeAccess {
+    fn of(app: &AppSpec, mount: &VolumeMount) -> Self {
+        match (mount.shared, single_run(app)) {
+            (false, _) => Self::Exclusive,
+            (true, None) => Self::Shared,
+            (true, Some(_)) => Self::BesideWriter,
+        }
+    }
+
+    fn allows(self, other: Self) -> bool {
+        [self, other].contains(&Self::BesideWriter) || [self, other] == [Self::Shared; 2]
+    }
 }
 
 struct ClaimedFile<'a> {
@@ -37,8 +60,8 @@ impl StoreState {
         self.claims.iter().filter_map(move |(replica, claims)| Some((*replica, *claims.get(key)?)))
     }
 
-    fn add_claim(&mut self, replica: ReplicaId, key: &str, generation: VolumeGeneration, shared: bool) {
-        self.claims.entry(replica).or_default().insert(key.to_owned(), VolumeClaim { generation, shared });
+    fn add_claim(&mut self, replica: ReplicaId, key: &str, generation: VolumeGeneration, access: VolumeAccess) {
+        self.claims.entry(replica).or_default().insert(key.to_owned(), VolumeClaim { generation, access });
     }
 }
 
@@ -48,10 +71,11 @@ impl VolumeStore {
     pub(crate) fn claim(
         &self,
         replica: ReplicaId,
-        tenant: &str,
+        app: &AppSpec,
         mount: &VolumeMount,
     ) -> Result<(PathBuf, OpenVolume), VolumeError> {
-        let file = self.claim_active(replica, &format!("{tenant}/{}", mount.name), mount.shared)?;
+        let file =
+            self.claim_active(replica, &format!("{}/{}", app.tenant, mount.name), VolumeAccess::of(app, mount))?;
         let mounted = self.prepare(&file, Bytes(mount.size_bytes));
         let inode = inode(&file.path)?;
         match &mounted {
@@ -68,14 +92,14 @@ impl VolumeStore {
     }
 
     /// Records the claim of a container that an earlier agent has started.
-    pub(crate) fn adopt_claim(&self, replica: ReplicaId, tenant: &str, mount: &VolumeMount) {
-        let (key, mut state) = (format!("{tenant}/{}", mount.name), self.state());
+    pub(crate) fn adopt_claim(&self, replica: ReplicaId, app: &AppSpec, mount: &VolumeMount) {
+        let (key, mut state) = (format!("{}/{}", app.tenant, mount.name), self.state());
         let listing = self.listing(&state, &key).ok();
         let generation = listing.and_then(|listing| listing.rules().active().map(|file| file.label.generation));
         if generation.is_none() {
             tracing::error!(%replica, volume = key, "cannot find the file of a running replica's volume");
         }
-        state.add_claim(replica, &key, generation.unwrap_or_default(), mount.shared);
+        state.add_claim(replica, &key, generation.unwrap_or_default(), VolumeAccess::of(app, mount));
     }
 
     /// Does not wait for slow work, like the two methods below.
@@ -95,7 +119,12 @@ impl VolumeStore {
         keys.iter().flat_map(|key| state.users(key)).map(|(replica, _)| replica).collect()
     }
 
-    fn claim_active(&self, replica: ReplicaId, key: &str, shared: bool) -> Result<ClaimedFile<'_>, VolumeError> {
+    fn claim_active(
+        &self,
+        replica: ReplicaId,
+        key: &str,
+        access: VolumeAccess,
+    ) -> Result<ClaimedFile<'_>, VolumeError> {
         let deadline = Instant::now() + BUSY_TIMEOUT;
         let mut state = self.state();
         loop {
@@ -103,7 +132,7 @@ impl VolumeStore {
             let active = listing.rules().active().map(|file| file.label.clone());
             let label = active.ok_or_else(|| VolumeError::Missing(self.folder.clone()))?;
             let others: Vec<_> = state.users(key).filter(|(user, _)| *user != replica).collect();
-            if let Some((other, _)) = others.iter().find(|(_, claim)| !(claim.shared && shared)) {
+            if let Some((other, _)) = others.iter().find(|(_, claim)| !claim.access.allows(access)) {
                 return Err(if *other == UNMANAGED { VolumeError::Unmanaged } else { VolumeError::InUse(*other) });
             }
             let lock = match self.try_lock_file(&mut state, key, label.generation, FileWork::Preparation) {
@@ -115,7 +144,7 @@ impl VolumeStore {
                     continue;
                 }
             };
-            state.add_claim(replica, key, label.generation, shared);
+            state.add_claim(replica, key, label.generation, access);
             let path = self.path(&label, VolumeFileState::Active);
             return Ok(ClaimedFile { path, has_other_users: !others.is_empty(), lock });
         }

@@ -301,11 +301,11 @@ impl<'a> ClusterView<'a> {
         // The revisions of a removed app or an ended run are gone. If such a replica is the only writer, its agent rejects a second one.
         let shares = |replica: &Replica| {
             let known = self.spec_of(&replica.origin());
-            shares_volume(spec, key)
-                && replica.ownership.counts()
-// The removed app may be this one under its earlier name.
-&& !(spec.release.recreates && replica.ownership == OwnershipStatus::AppRemoved)
-&& known.is_none_or(|other| shares_volume(other, key))
+            // The removed app may be this one under its earlier name.
+            let is_predecessor = spec.release.recreates && replica.ownership == OwnershipStatus::AppRemoved;
+            let joins = |one: &AppSpec| one.joins_writer_of(split_key(key).1);
+            let is_shared = shares_volume(spec, key) && known.is_none_or(|other| shares_volume(other, key));
+            replica.ownership.counts() && !is_predecessor && (is_shared || joins(spec) || known.is_some_and(joins))
         };
         let is_other = |replica: &&Replica| {
             (replica.app != app || replica.ownership != OwnershipStatus::Declared) && !shares(replica)

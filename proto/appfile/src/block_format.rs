@@ -88,8 +88,18 @@ impl<T: Clone + Default + 'static> BlockFormat<T> {
         set: impl Fn(&mut T, V) + 'static,
     ) -> NewField<'_, T, V> {
         let format = Rc::new(format);
-        let get = Box::new(move |parsed: &mut T| get(parsed));
-        NewField::new(self, name, Rc::new(move |_| Rc::clone(&format)), get, Box::new(set))
+        self.dependent_mapped_field(name, move |_| Rc::clone(&format), get, set)
+    }
+
+    /// As [`Self::mapped_field`], with a format that depends on earlier fields.
+    pub fn dependent_mapped_field<V: Clone + 'static>(
+        &mut self,
+        name: &'static str,
+        format: impl Fn(&T) -> Rc<ValueFormat<V>> + 'static,
+        get: impl Fn(&T) -> Option<V> + 'static,
+        set: impl Fn(&mut T, V) + 'static,
+    ) -> NewField<'_, T, V> {
+        NewField::new(self, name, Rc::new(format), Box::new(move |parsed: &mut T| get(parsed)), Box::new(set))
     }
 
     /// Adds a nested block whose fields are stored in this block's `T`. Their defaults apply without the nested block too.

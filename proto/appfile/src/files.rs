@@ -1,5 +1,7 @@
 //! The items of `files`.
 
+use std::rc::Rc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bellows_proto::types::folder_entry::Content;
@@ -36,13 +38,12 @@ pub fn add_field(app: &mut BlockFormat<DeclaredApp>) {
         let files = app.spec.mounts.iter().flat_map(|mounts| &mounts.files);
         Some(files.map(|mount| FileItem { mount: mount.clone(), ..FileItem::default() }).collect::<Vec<_>>())
     };
-    app.mapped_field(
-        "files",
-        long_list("a list of files", file()),
-        move |app| items(app).filter(|all| !all.is_empty()),
-        set_files,
-    )
-    .describe("Read-only files and folders. A folder at the path of a volume is written into that volume");
+    let format = |app: &DeclaredApp| {
+        let volumes = app.spec.mounts.iter().flat_map(|mounts| &mounts.volumes);
+        Rc::new(long_list("a list of files", file(volumes.map(|volume| volume.path.clone()).collect())))
+    };
+    app.dependent_mapped_field("files", format, move |app| items(app).filter(|all| !all.is_empty()), set_files)
+        .describe("Read-only files and folders. A folder at the path of a volume is written into that volume");
 }
 
 /// The app has the content of the sources that fit into it, in their order.
@@ -61,7 +62,8 @@ fn set_files(app: &mut DeclaredApp, items: Vec<FileItem>) {
     }
 }
 
-fn file() -> ValueFormat<FileItem> {
+/// `volumes` has the paths of the app's volumes.
+fn file(volumes: Vec<String>) -> ValueFormat<FileItem> {
     let mut block = BlockFormat::<FileItem>::new("fields, for example {path: /etc/nginx/nginx.conf, from: nginx.conf}");
     block.field("path", path(), |item| &mut item.mount.path).required("/etc/app.conf").describe(PATH);
     block
@@ -105,7 +107,7 @@ fn file() -> ValueFormat<FileItem> {
         .describe("Content of a folder; each folder comes before what it contains");
     add_packed_field(&mut block, "packed_file", None);
     add_packed_field(&mut block, "packed_folder", Some(Folder::default()));
-    block.rule(complete);
+    block.rule(move |item, block, problems| complete(item, volumes.contains(&item.mount.path), block, problems));
     block.print_style(print::ITEM_LINES);
     block.print_order(|_| vec!["mode", "owner", "content"]);
     block
@@ -131,6 +133,7 @@ fn add_packed_field(block: &mut BlockFormat<FileItem>, name: &'static str, folde
 /// Reads the source, and sets the mode that depends on it.
 fn complete(
     FileItem { mount, from, is_binary, source }: &mut FileItem,
+    fills_volume: bool,
     block: &Block<'_>,
     problems: &mut Problems<'_>,
 ) {
@@ -149,7 +152,12 @@ fn complete(
             "`from` needs the files of your machine; use `content`, `base64` or `entries`, or `bellows apply`";
         return problems.add(block.position_of("from"), &block.path_of("from"), message);
     }
-    let local = FileSource { source: problems.folder().join(from), target: mount.path.clone(), is_binary: *is_binary };
+    let local = FileSource {
+        source: problems.folder().join(from),
+        target: mount.path.clone(),
+        is_binary: *is_binary,
+        fills_volume,
+    };
     let local = source.insert(local);
     match local.read() {
         Ok(read) => *mount = FileMount { mode: declared_mode.unwrap_or(read.mode), owner: mount.owner.clone(), ..read },

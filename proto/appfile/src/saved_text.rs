@@ -19,13 +19,14 @@ pub fn secret_value(text: &str) -> &str {
     if line.contains('\n') { text } else { line }
 }
 
-/// Returns whether [`for_replica`] can change a file whose first three bytes are `start`.
+/// Returns whether [`for_replica`] can change a file that begins with `start`.
 pub fn may_change(start: &[u8], path: &str) -> bool {
-    Encoding::for_bom(start).is_some() || has_unix_lines(start, path)
+    Encoding::for_bom(start).is_some() || is_script(start, path)
 }
 
 /// Shells and cron take a carriage return for a part of the command. Other files keep theirs, because some formats require it.
-fn has_unix_lines(start: &[u8], path: &str) -> bool {
+pub fn is_script(start: &[u8], path: &str) -> bool {
+    let start = start.strip_prefix("\u{feff}".as_bytes()).unwrap_or(start);
     is_for_cron(path) || start.starts_with(b"#!") || path.ends_with(".sh") || path.ends_with(".env")
 }
 
@@ -40,7 +41,7 @@ pub fn for_replica(bytes: Vec<u8>, path: &str) -> Vec<u8> {
     if text.starts_with("<?xml") {
         return bytes;
     }
-    if has_unix_lines(text.as_bytes(), path) {
+    if is_script(text.as_bytes(), path) {
         text = text.replace("\r\n", "\n");
     }
     // Debian's cron ignores a file whose last line has no end.

@@ -22,6 +22,7 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
+use super::ignored_paths::IgnoredPaths;
 use super::populate::{PopulateLock, image_folder, is_empty, open_folder, path_of};
 use super::source_manifest::{ABSENT, Manifest, PlannedWrite};
 use super::{OpenVolume, tree_copy};
@@ -33,8 +34,9 @@ const MANIFEST_PREFIX: &str = ".bellows-source-";
 const UNFINISHED: &str = ".bellows-source.new";
 /// A container can replace the manifest. A real one of this size has about a million entries.
 const MAX_MANIFEST_BYTES: u64 = 256 << 20;
+const MAX_RULES_BYTES: u64 = 256 << 10;
 /// The content of a folder.
-const FOLDER: &str = "folder";
+pub(super) const FOLDER: &str = "folder";
 
 /// The folder whose files a volume gets.
 #[derive(Clone, Copy, Debug)]
@@ -90,8 +92,12 @@ impl OpenVolume {
             self.give_written_entries(&before, owner)?;
         }
 
+        let mut ignored = IgnoredPaths::default();
+        for entry in entries.iter().filter(|entry| IgnoredPaths::has_rules(&entry.path)) {
+            ignored.add(&entry.path, &entry.text()?)?;
+        }
         let entries = entries.into_iter().filter(|entry| !entry.is_top() && !is_manifest(entry.path.as_os_str()));
-        let writes = manifest.take_source(entries, app)?;
+        let writes = manifest.take_source(entries, app, &ignored)?;
         // A volume that has taken over the files of a replica has those of its image, as that replica has left them.
         let has_them = before.sources.is_empty() && self.recorded_image()?.is_some_and(|(_, image)| image == id);
         if !has_them && !writes.is_empty() {
@@ -157,7 +163,11 @@ impl OpenVolume {
     }
 
     /// An existing entry is overwritten only if it has a known content.
-    fn write(&self, entry: &SourceEntry<'_>, PlannedWrite { content, old, .. }: &PlannedWrite<'_>) -> io::Result<()> {
+    fn write(
+        &self,
+        entry: &SourceEntry<'_>,
+        PlannedWrite { content, is_ignored, old, .. }: &PlannedWrite<'_>,
+    ) -> io::Result<()> {
         let names = mounted_folder::names(&entry.path)?;
         let Some((name, above)) = names.split_last() else { return Ok(()) };
         let mut parent = self.root.try_clone()?;
@@ -169,7 +179,7 @@ impl OpenVolume {
         }
         let found = content_of(&parent, name)?;
         // A new mode alone is no reason to undo what a container did.
-        if old.content == *content && !old.has(&found) {
+        if !old.has(&found) && (old.content == *content || (*is_ignored && found != ABSENT)) {
             return Ok(());
         }
         self.write_unfinished(entry, &parent)?;
@@ -245,6 +255,17 @@ impl<'a> SourceEntry<'a> {
 
     fn is_top(&self) -> bool {
         self.path == Path::new(".")
+    }
+
+    /// Returns the start of a file, and nothing for another entry.
+    fn text(&self) -> io::Result<String> {
+        let mut bytes = Vec::new();
+        match &self.kind {
+            SourceKind::Bytes(own) => bytes.extend_from_slice(own),
+            SourceKind::File(path) => drop(File::open(path)?.take(MAX_RULES_BYTES).read_to_end(&mut bytes)?),
+            SourceKind::Folder | SourceKind::Link(_) => {}
+        }
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// As [`content_of`].

@@ -1,16 +1,16 @@
 //! The list of what a volume has got from its source, and the changes that another source needs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::source_files::SourceEntry;
+use super::ignored_paths::IgnoredPaths;
+use super::source_files::{FOLDER, SourceEntry};
 
 /// The content of a missing entry.
 pub(super) const ABSENT: &str = "absent";
-/// Such folders come along with a site's first `apply`, but are ignored by git. A later source lacks their files.
-const DATA_FOLDERS: [&str; 7] = ["attachments", "data", "files", "media", "storage", "upload", "uploads"];
 
 #[derive(Default, Clone, Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -25,8 +25,8 @@ pub(super) struct WrittenEntry {
     /// A checksum, the target of a link, or the kind of the entry.
     pub content: String,
     mode: u32,
-    /// The last app whose source had it. Apps with different sources can share a volume, so only this one deletes it.
-    app: String,
+    /// The apps whose sources have had it. Apps with different sources can share a volume, so only these delete it.
+    apps: BTreeSet<String>,
     /// The content that an unfinished update may have given it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     next: Option<String>,
@@ -38,6 +38,8 @@ pub(super) struct PlannedWrite<'a> {
     pub entry: Option<SourceEntry<'a>>,
     pub path: String,
     pub content: String,
+    /// Git ignores the path, so it is a product of some program. The container's version then stays.
+    pub is_ignored: bool,
     /// What the manifest says of the path.
     pub old: WrittenEntry,
 }
@@ -55,23 +57,34 @@ impl Manifest {
         &mut self,
         entries: impl Iterator<Item = SourceEntry<'a>>,
         app: &str,
+        ignored: &IgnoredPaths,
     ) -> io::Result<Vec<PlannedWrite<'a>>> {
         let mut left = std::mem::take(&mut self.entries);
         let mut writes = Vec::new();
         for entry in entries {
             let path = entry.path.to_string_lossy().into_owned();
-            let new = WrittenEntry { content: entry.content()?, mode: entry.mode, app: app.to_owned(), next: None };
-            let old = left.remove(&path).unwrap_or(WrittenEntry { content: ABSENT.to_owned(), ..new.clone() });
+            let absent = || WrittenEntry { content: ABSENT.to_owned(), mode: 0, apps: BTreeSet::new(), next: None };
+            let mut old = left.remove(&path).unwrap_or_else(absent);
+            old.apps.insert(app.to_owned());
+            let new = WrittenEntry { content: entry.content()?, mode: entry.mode, apps: old.apps.clone(), next: None };
             if (&old.content, old.mode, &old.next) != (&new.content, new.mode, &None) {
-                writes.push(PlannedWrite { entry: Some(entry), path: path.clone(), content: new.content.clone(), old });
+                let is_ignored = ignored.has(&entry.path, false);
+                writes.push(PlannedWrite {
+                    entry: Some(entry),
+                    path: path.clone(),
+                    content: new.content.clone(),
+                    is_ignored,
+                    old,
+                });
             }
             self.entries.insert(path, new);
         }
 
-        let is_data = |path: &str| path.split('/').any(|name| DATA_FOLDERS.contains(&name));
-        let is_deleted =
-            |path: &String, old: &mut WrittenEntry| old.app == app && (!is_data(path) || old.content == ABSENT);
-        let delete = |(path, old)| PlannedWrite { entry: None, path, content: ABSENT.to_owned(), old };
+        let is_deleted = |path: &String, old: &mut WrittenEntry| {
+            old.apps.contains(app) && (old.content == ABSENT || !ignored.has(Path::new(path), old.content == FOLDER))
+        };
+        let delete =
+            |(path, old)| PlannedWrite { entry: None, path, content: ABSENT.to_owned(), is_ignored: false, old };
         let deletions: Vec<_> = left.extract_if(.., is_deleted).map(delete).collect();
         self.entries.append(&mut left);
         // In this order, a folder is deleted after its entries.

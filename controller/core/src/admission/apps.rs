@@ -66,7 +66,10 @@ pub(super) fn apply(
         };
         let plain = super::migrate::as_before_the_upgrade(&ctx.view, &app).filter(replaces_nothing);
         let mut app = plain.unwrap_or(app);
-        check_packed_files(ctx, &app.spec, &extras.builds).map_err(|refusal| refusal.of_app(&app.spec, count))?;
+        let checked = super::folder_volumes::check_first_sources(ctx.view.model, &app.spec, &extras.filled_volumes);
+        checked
+            .and(check_packed_files(ctx, &app.spec, &extras.builds))
+            .map_err(|refusal| refusal.of_app(&app.spec, count))?;
         let (kept, first) = complete(ctx, &mut app, &secrets).map_err(|refusal| refusal.of_app(&app.spec, count))?;
         kept_files.extend(kept);
         notices.push(first);

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use bellows_types::AppSpec;
-use bellows_types::app::mounts::{Mounts, OnNewImage, VolumeMount, is_within};
+use bellows_types::app::files::is_placeholder;
+use bellows_types::app::mounts::{FileMount, Mounts, OnNewImage, VolumeMount, is_within};
 use bellows_types::app::names::{dashed, shortened};
 
 use super::image_volumes::{describe_hiding, is_for_image, node_flag, node_of_oldest_replica};
@@ -67,14 +68,52 @@ pub(super) fn written_in_layer(
     Ok(paths)
 }
 
+impl Model {
+    /// Returns the volumes that apps have used without a source so far, and into which this spec would write files.
+    pub fn volumes_with_first_source<'s>(&self, spec: &'s AppSpec) -> Vec<(String, &'s VolumeMount)> {
+        let follows = |spec: &AppSpec, name: &String| {
+            let mounts = &spec.template.main.mounts;
+            let has_files =
+                |volume: &VolumeMount| !mounts.files.iter().any(|file| file.path == volume.path && is_empty(file));
+            mounts.volumes.iter().any(|volume| volume.name == *name && mounts.has_source(volume) && has_files(volume))
+        };
+        let is_first = |(key, mount): &(String, &VolumeMount)| {
+            follows(spec, &mount.name)
+                && self.volumes.get(key).is_some_and(|record| record.is_created())
+                && self.volume_users(key).flat_map(App::history).all(|old| !follows(&old.spec, &mount.name))
+                && self.volume_users(key).next().is_some()
+        };
+        volume_keys(spec).zip(spec.volumes()).filter(is_first).collect()
+    }
+}
+
+/// Refuses files for a volume that only its service has filled. They are usually what a local run has left in the folder.
+pub(super) fn check_first_sources(model: &Model, spec: &AppSpec, filled: &BTreeSet<String>) -> Result<(), Refusal> {
+    let first = if filled.is_empty() { Vec::new() } else { model.volumes_with_first_source(spec) };
+    let Some((_, VolumeMount { name, path, .. })) = first.into_iter().find(|(key, _)| filled.contains(key)) else {
+        return Ok(());
+    };
+    Err(Refusal::Conflict(format!(
+        "volume {name} has what the service has written to {path}, and local files would now overwrite that.\n  \
+         if they are from a local run: move them away, or mount a volume with `name: {name}` instead of the folder\n  \
+         to add single files: run `bellows cp FILE {}:{path}/`\n  \
+         to have the folder written into the volume from now on: first apply the project once without this mount",
+        spec.name,
+    )))
+}
+
+fn is_empty(file: &FileMount) -> bool {
+    let entries = file.entries.as_ref().filter(|_| file.packed.is_none());
+    entries.is_some_and(|all| all.iter().all(|entry| is_placeholder(&entry.path)))
+}
+
 /// Removes the empty source of a volume, unless it has to delete the files of an earlier source. It would start a rollout.
 pub(super) fn drop_unneeded_sources(model: &Model, spec: &mut AppSpec) {
     let before = model.app_named(spec).map(|app| &app.current.spec.template.main.mounts.files);
     let Mounts { files, volumes, .. } = &mut spec.template.main.mounts;
     files.retain(|file| {
-        let is_empty = file.packed.is_none() && file.entries.as_ref().is_some_and(Vec::is_empty);
         let is_source = volumes.iter().any(|volume| volume.path == file.path);
-        !is_empty || !is_source || before.into_iter().flatten().any(|old| old.path == file.path)
+        !is_empty(file) || !is_source || before.into_iter().flatten().any(|old| old.path == file.path)
     });
 }
 

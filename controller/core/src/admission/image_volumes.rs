@@ -280,11 +280,7 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
             let is_free =
                 !earlier.declares_folder(&mount.path) && earlier.volumes().iter().all(|one| one.name != mount.name);
             if is_free && earlier.most_replicas() <= 1 {
-                let size = spec.volume_size(&mount.name);
-                // An earlier image lacks the source that a volume follows.
-                let follows = mount.on_new_image == OnNewImage::Update;
-                let on_new_image = if follows { OnNewImage::Keep } else { mount.on_new_image };
-                earlier.add_volume(VolumeMount { on_new_image, ..(*mount).clone() }, size);
+                earlier.add_volume((*mount).clone(), spec.volume_size(&mount.name));
             }
         }
     });

@@ -72,15 +72,20 @@ fn apply_options(spec: &mut AppSpec, request: &RunRequest) {
 }
 
 /// A volume for one writer belongs to the app's replica, unless the app is scaled to zero. Returns a notice for each one left out.
+///
+/// A volume that follows a folder has the app's code or settings, and no database. The run shares it.
 fn leave_out_used_volumes(app: &App, spec: &mut AppSpec) -> Vec<String> {
     let is_wanted = app.wanted > 0 || matches!(app.current.spec.scale, Scale::Auto(_));
     let may_have_replica = is_wanted && !app.runs.stays_stopped();
+    for volume in &mut spec.template.main.mounts.volumes {
+        volume.shared |= may_have_replica && app.current.spec.template.main.mounts.has_source(volume);
+    }
     let left_out = spec.template.main.mounts.volumes.extract_if(.., |volume| may_have_replica && !volume.shared);
     left_out
         .map(|volume| {
             spec.volume_sizes.remove(&volume.name);
             format!(
-                "volume {} has one writer and is not mounted, so {} does not have its data; use `bellows exec` for that",
+                "volume {} has one writer and is not mounted, so {} does not have its data and keeps no writes; use `bellows exec` for that",
                 volume.name, volume.path
             )
         })

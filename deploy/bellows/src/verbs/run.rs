@@ -17,7 +17,7 @@ Examples:
   bellows run -i db -- pg_dump -h db > dump.sql       with input, and with output and errors kept apart
   bellows run nightly --detach                        a job now, in the background
 
-The container has the image, variables, secrets, files, shared volumes, limits and network of the app's newest revision. It gets no requests. \
+The container has the image, variables, secrets, files, mounted folders, shared volumes, limits and network of the app's newest revision. It gets no requests. \
 Ctrl-C stops the run. Without -i and -t, the run goes on when the connection breaks, and its output and errors come from its log.
 
 Exit codes:

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bellows_types::app::files::is_placeholder;
 use bellows_types::app::names::dashed;
 use bellows_types::shell::shell_word;
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use super::dockerfile::{context_folder, is_copied_to};
 use super::draft::{AppDraft, overlapping, paths_within};
@@ -18,6 +20,8 @@ const IN_IMAGE: &str =
     "the built image's files are used, and what a replica writes there is lost when the replica stops";
 const DATA_NAMES: &str = "data db database pgdata storage uploads upload media library backups backup logs acme.json";
 const DATA_ENDINGS: &str = "db sqlite sqlite3";
+/// Of PostgreSQL, MySQL, MongoDB, Redis and SQL Server.
+const DATABASE_FILES: &str = "PG_VERSION ibdata1 WiredTiger dump.rdb appendonlydir master.mdf";
 const FILE_ENDINGS: &str =
     "conf cnf cfg config ini json yml yaml toml xml env sh sql py js php rb pem crt key txt html template properties";
 
@@ -78,31 +82,41 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
     let is_writable = !is_set(mount, "read_only")?;
     let key = volume_key(draft, mount, source)?;
     let is_kept = source.is_dir() && is_kept_in_volume(draft, source, &key);
-    let volume_or = |files, other| if is_kept { BindTranslation::Volume { key: key.clone(), files } } else { other };
+    let volume_or = |files, other| {
+        // Several replicas only read the volume, and need none for what their image has.
+        let is_used = is_single(draft.service) || (!is_writable && !matches!(files, VolumeFiles::InImage));
+        if is_kept && is_used { BindTranslation::Volume { key: key.clone(), files } } else { other }
+    };
     // Such a mount only saves a build during development.
     if context.as_deref() == Some(source) && is_in_image() {
-        return match has_database(source) && is_writable {
-            true => mount.refuse(format!("{shown} has a database file, and changes to it cannot be kept; move the database to a named volume, or remove this mount")),
-            false => Ok(volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE))),
-        };
+        let ignored = docker_ignore(draft, source)?;
+        let mut built_in =
+            database_files(source).filter(|file| !ignored.matched_path_or_any_parents(file, false).is_ignore());
+        if let Some(file) = built_in.next().filter(|_| is_writable) {
+            let file = draft.project.shown(&file);
+            return mount.refuse(format!(
+                "{file} is a database, and each build would bring it to the service; delete it, or list it in .dockerignore"
+            ));
+        }
+        return Ok(volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE)));
+    }
+    let fill = fill_advice(draft, source, &key);
+    if has_secrets(draft, source) {
+        let obstacle = "contains the project's secrets or .env, which `bellows diff` would show";
+        return mount.refuse(format!("{shown} {obstacle}; mount single files, COPY it in a `build`, or {fill}"));
     }
     // A database must not be overwritten by a later state of its source.
-    let fill = fill_advice(draft, source, &key);
     if is_writable && (is_data(source, target) || has_database(source)) {
         return mount.refuse(format!(
             "{shown} has data, which a later `apply` could overwrite; add `:ro` for a copy, or {fill}"
         ));
     }
-    if has_secrets(draft, source) {
-        let obstacle = "contains the project's secrets or .env, which `bellows diff` would show";
-        return mount.refuse(format!("{shown} {obstacle}; mount single files, COPY it in a `build`, or {fill}"));
-    }
-    let copy = FileSource { source: source.to_owned(), target: target.to_owned(), is_binary: false }.read();
+    let copy = FileSource { source: source.to_owned(), target: target.to_owned(), ..FileSource::default() }.read();
     let copy = copy.or_else(|error| mount.refuse(format!("cannot read {shown}: {error}")))?;
     let fits = copy.packed.is_empty() && draft.copied_bytes + content_bytes(&copy) <= MAX_BYTES;
-    if let Some(context) = context.filter(|_| !fits)
+    if let Some(context) = context.filter(|context| !fits && source.starts_with(context))
         && is_in_image()
-        && !is_ignored(draft, &context, source)?
+        && !docker_ignore(draft, &context)?.matched_path_or_any_parents(source, source.is_dir()).is_ignore()
     {
         return Ok(volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE)));
     }
@@ -110,12 +124,11 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
     Ok(volume_or(VolumeFiles::Copy { bytes }, BindTranslation::Copy { bytes }))
 }
 
-/// Services with one replica also get the volume if they only read, so that they see what another one writes.
+/// Services also get the volume if they only read, so that they see what another one writes.
 /// An app mounts a volume once, so its second mount of a source is a copy.
 fn is_kept_in_volume(draft: &AppDraft<'_>, source: &Path, key: &str) -> bool {
     let name = draft.project.scoped_name(key);
     draft.project.written_sources.contains(source)
-        && is_single(draft.service)
         && draft.app.items_at("volumes").iter().all(|volume| volume.scalar_at("name") != Some(&name))
 }
 
@@ -156,11 +169,20 @@ fn fill_advice(draft: &AppDraft<'_>, source: &Path, key: &str) -> String {
     )
 }
 
-fn is_ignored(draft: &AppDraft<'_>, context: &Path, source: &Path) -> ComposeResult<bool> {
+/// Its patterns differ from git's only in that each starts at the context.
+fn docker_ignore(draft: &AppDraft<'_>, context: &Path) -> ComposeResult<Gitignore> {
     let file = context.join(".dockerignore");
-    let ignored = if file.exists() { super::load::read_text(&file, draft.service)? } else { String::new() };
-    let mut folders = ignored.lines().map(|line| line.trim().trim_matches(['/', '*'])).filter(|line| !line.is_empty());
-    Ok(folders.any(|folder| source.starts_with(context.join(folder))))
+    let text = if file.exists() { super::load::read_text(&file, draft.service)? } else { String::new() };
+    let mut patterns = GitignoreBuilder::new(context);
+    let added =
+        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).try_for_each(|line| {
+            let (negation, pattern) = line.strip_prefix('!').map_or(("", line), |pattern| ("!", pattern));
+            patterns
+                .add_line(None, &format!("{negation}/{}", pattern.trim_start_matches("./").trim_matches('/')))
+                .map(drop)
+        });
+    let built = added.and_then(|()| patterns.build());
+    built.or_else(|error| draft.service.refuse(format!("{}: {error}; correct it", draft.project.shown(&file))))
 }
 
 /// Returns a folder within or around `source` that is a volume of another service only.
@@ -229,11 +251,9 @@ pub fn bind_sources(service: &Tree) -> impl Iterator<Item = PathBuf> {
     binds(service).map(|(source, _)| source)
 }
 
-/// Git cannot store an empty folder, so projects put a file into it.
 fn is_missing_or_empty(source: &Path) -> bool {
     let is_placeholder = |entry: std::fs::DirEntry| {
-        [".gitkeep", ".keep", ".gitignore", "Thumbs.db"].iter().any(|name| entry.file_name() == *name)
-            || crate::file_sources::is_macos_metadata(&entry.path())
+        entry.file_name().to_str().is_some_and(is_placeholder) || crate::file_sources::is_macos_metadata(&entry.path())
     };
     match source.read_dir() {
         Ok(mut entries) => entries.all(|entry| entry.is_ok_and(is_placeholder)),
@@ -262,7 +282,10 @@ fn new_volume(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
             .refuse(format!("{shown} and {other} overlap, but would be separate volumes; use folders side by side"));
     }
     let key = volume_key(draft, mount, source)?;
-    let follows = source.is_dir() && !is_data(source, target) && is_kept_in_volume(draft, source, &key);
+    let follows = source.is_dir()
+        && !is_data(source, target)
+        && is_single(draft.service)
+        && is_kept_in_volume(draft, source, &key);
     Ok(BindTranslation::Volume { key, files: if follows { VolumeFiles::Emptied } else { VolumeFiles::None } })
 }
 
@@ -284,12 +307,24 @@ fn is_data(source: &Path, target: &str) -> bool {
     has_data_name || is_state || has_ending(source, DATA_ENDINGS)
 }
 
-/// Looks at the folder and its direct subfolders, where frameworks put SQLite's file.
+/// Returns the files by which databases are known. Looks three levels deep, and not into folders of packages.
+fn database_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    let is_searched = |found: &walkdir::DirEntry| {
+        let name = found.file_name().to_string_lossy();
+        found.depth() == 0 || !(name.starts_with('.') || ["node_modules", "vendor", "venv"].contains(&&*name))
+    };
+    // Deeper files with such an ending usually belong to plugins.
+    let is_database = |found: &walkdir::DirEntry| {
+        (found.depth() < 3 && has_ending(found.path(), DATA_ENDINGS) && found.file_name() != "Thumbs.db")
+            || DATABASE_FILES.split(' ').any(|name| found.file_name() == name)
+    };
+    // The folder is read again, with messages, if it is copied.
+    let all = walkdir::WalkDir::new(folder).min_depth(1).max_depth(3).into_iter().filter_entry(is_searched).flatten();
+    all.filter(is_database).map(walkdir::DirEntry::into_path)
+}
+
 fn has_database(folder: &Path) -> bool {
-    let entries = |folder: &Path| folder.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-    let is_visible = |path: &PathBuf| !path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".");
-    let mut paths = entries(folder).filter(is_visible).flat_map(|path| entries(&path).chain([path]));
-    paths.any(|path| has_ending(&path, DATA_ENDINGS) && !path.ends_with("Thumbs.db"))
+    database_files(folder).next().is_some()
 }
 
 fn has_secrets(draft: &AppDraft<'_>, source: &Path) -> bool {

@@ -180,8 +180,8 @@ fn add_volume_files(
     match files {
         VolumeFiles::None => drop(draft.objects.data_folders.insert(source)),
         VolumeFiles::Emptied => {
+            draft.app.push("files", mount.holding(json!({ "path": path, "from": draft.project.shown(&source) })));
             draft.objects.data_folders.insert(source);
-            draft.app.push("files", mount.holding(json!({ "path": path, "entries": [] })));
         }
         VolumeFiles::Copy { bytes } => {
             draft.copied_bytes += bytes;

@@ -217,6 +217,11 @@ impl AppSpec {
         self.template.main.mounts.covers(path) || self.disposable.iter().any(|folder| is_within(path, folder))
     }
 
+    /// Returns whether this is a run that may use the volume beside its one writer.
+    pub fn joins_writer_of(&self, volume: &str) -> bool {
+        self.run_options().is_some() && self.volumes().iter().any(|mount| mount.name == volume && mount.shared)
+    }
+
     /// Returns the most replicas that the spec allows.
     pub fn most_replicas(&self) -> u32 {
         match &self.scale {

@@ -249,6 +249,15 @@ fn no_change_of_the_mounts_hides_what_a_service_has_written() {
     assert_eq!(shell(cli, "shop-web", "busybox cat /app/sub/*"), "source-upload");
     assert!(refusal(whole).contains("go on mounting that folder"));
 
+    // One of two volumes is restored only while the service is stopped.
+    let restore =
+        ["volume", "restore", "shop--dir-app", &project.path("app.zst").display().to_string()].map(str::to_owned);
+    project.must("volume backup shop--dir-app app.zst");
+    cli.fails(&restore.each_ref().map(String::as_str), "`bellows project stop shop`");
+    for step in ["project stop shop", "volume restore shop--dir-app app.zst", "project start shop"] {
+        project.must(step);
+    }
+
     // A folder that has lost its last file is still a source.
     write_file(split);
     fs::remove_file(project.path("app/sub/source")).expect("ours");
@@ -269,16 +278,22 @@ fn a_restart_of_one_service_undoes_no_rollback_of_a_shared_folder() {
     );
     for code in ["good", "bad"] {
         project.write("app/code", code);
+        project.write(&format!("app/{code}"), "");
         project.must("apply -f . --wait");
     }
-    project.must("rollback shop-a --wait");
-    project.must("restart shop-b --wait");
-    assert_eq!(shell(&project.cluster.dev.cli, "shop-a", "busybox cat /app/code"), "good");
+    for (rolled_back, other) in [("shop-a", "shop-b"), ("shop-b", "shop-a")] {
+        project.must(&format!("rollback {rolled_back} --to 1 --wait"));
+        project.must(&format!("restart {other} --wait"));
+        assert_eq!(
+            shell(&project.cluster.dev.cli, "shop-a", "cd /app; echo * $(busybox cat code)"),
+            "code good good\n"
+        );
+    }
     project.cluster.end();
 }
 
 #[test]
-fn a_rollback_undoes_a_failed_update_and_no_source_deletes_uploads() {
+fn a_rollback_undoes_a_failed_update_and_a_checkout_deletes_no_ignored_file() {
     machine(&["busybox", "mkfs.ext4"]);
     let project = BuildProject::new();
     let service = "{image: busybox, init: true, command: sleep 999, volumes: [./site:/site]}";
@@ -287,12 +302,13 @@ fn a_rollback_undoes_a_failed_update_and_no_source_deletes_uploads() {
     let files = || {
         shell(&project.cluster.dev.cli, "shop-web", "cd /site; echo $(busybox grep -r . * .*.new 2>&- | busybox sort)")
     };
-    ["changed", "deleted", "uploads/photo"].iter().for_each(|name| project.write(&format!("site/{name}"), "old\n"));
+    project.write(".gitignore", "site/images/\n");
+    ["changed", "deleted", "images/photo"].iter().for_each(|name| project.write(&format!("site/{name}"), "old\n"));
     project.must("apply -f . --wait");
 
-    // This is a checkout, which lacks the uploads.
+    // This is a checkout, which lacks what git ignores.
     fs::remove_file(project.path("site/deleted"))
-        .and_then(|()| fs::remove_dir_all(project.path("site/uploads")))
+        .and_then(|()| fs::remove_dir_all(project.path("site/images")))
         .expect("ours");
     ["added", "changed"].iter().for_each(|name| project.write(&format!("site/{name}"), "new\n"));
     project.write("site/large", &"-".repeat(20 << 20));
@@ -302,11 +318,15 @@ fn a_rollback_undoes_a_failed_update_and_no_source_deletes_uploads() {
         replicas.contains("it has no space for").then_some(()).ok_or(replicas)
     });
     project.must("rollback shop-web --wait");
-    assert_eq!(files(), "changed:old deleted:old uploads/photo:old\n");
+    assert_eq!(files(), "changed:old deleted:old images/photo:old\n");
 
     fs::remove_file(project.path("site/large")).expect("ours");
     project.must("apply -f . --wait");
-    assert_eq!(files(), "added:new changed:new uploads/photo:old\n");
+    assert_eq!(files(), "added:new changed:new images/photo:old\n");
+
+    project.write("site/added", "\u{feff}table\r\n");
+    project.must("apply -f . --wait");
+    assert_eq!(shell(&project.cluster.dev.cli, "shop-web", "busybox cat /site/added"), "\u{feff}table\r\n");
     project.cluster.end();
 }
 
@@ -334,5 +354,36 @@ fn a_mounted_build_context_takes_over_what_the_service_has_written_there() {
     write_file(&["web"], "rw");
     project.must("apply -f . --wait");
     assert_eq!(shell(cli, "shop-web", "busybox cat /app/settings /app/upload"), "own-upload");
+
+    assert!(cli.run(&["run", "shop-web", "--", "sh", "-c", ": >/app/task"]).status.success());
+
+    // The revision from before the volume brings its own code back.
+    project.write("web/code", "bad");
+    project.must("apply -f . --build --wait");
+    project.must("rollback shop-web --to 1 --wait");
+    assert_eq!(shell(cli, "shop-web", "cd /app; echo *"), "Dockerfile busybox settings task upload\n");
+    project.cluster.end();
+}
+
+#[test]
+fn the_files_of_a_local_run_overwrite_none_of_the_service() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let service = "{image: busybox, init: true, command: sleep 999, volumes: [./state:/state, ./plugins:/plugins]}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}}}"));
+    project.write(".gitignore", "*.cache\n");
+    project.must("apply -f . --wait");
+    assert_eq!(shell(cli, "shop-web", "busybox seq 50000 >/state/rows; echo -n live >/plugins/a.cache"), "");
+
+    project.write("state/rows", "local");
+    let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
+    assert!(refusal.contains("local files would now overwrite that"), "{refusal}");
+
+    // A folder whose volume is about empty can still get files.
+    fs::remove_file(project.path("state/rows")).expect("ours");
+    ["plugins/a", "plugins/a.cache"].iter().for_each(|name| project.write(name, "local-"));
+    project.must("apply -f . --wait");
+    assert_eq!(shell(cli, "shop-web", "busybox wc -l </state/rows; busybox cat /plugins/*"), "50000\nlocal-live");
     project.cluster.end();
 }

@@ -179,6 +179,10 @@ fn a_mount_is_left_out_only_if_the_image_has_its_files() {
                     "!lacks",
                 ],
             ),
+            (
+                "volumes: ['./conf:/a']\n  b: {image: b, scale: 2, volumes: ['./conf:/b:ro']}",
+                &["{name: shop--dir-conf, copy: false, path: /b, read_only: true, shared: true}"],
+            ),
             ("volumes: ['./big:/a:ro']\n  b: {image: b, volumes: ['./big/src:/b']}", &["mount that folder here too"]),
             ("volumes: ['./big:/a']\n  b: {image: b, volumes: ['./big/src:/b:ro']}", &["mount that folder instead"]),
             ("volumes: ['./big:/a', './big/src:/a/src']\n  b: {image: b, volumes: ['./big/src:/b:ro']}", &["!instead"]),
