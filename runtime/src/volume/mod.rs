@@ -8,12 +8,13 @@
 //! | `populate`, `tree_copy` | give an empty volume the image's files |
 //! | `fill` | gives a new volume the files of an archive |
 //! | `hidden_files` | finds out whether a volume would hide files of a new image |
-//! | `source_files`, `source_manifest`, `ignored_paths` | write the changes of a source folder into a volume |
+//! | `source_files`, `source_manifest`, `ignored_paths`, `deleted_files` | write the changes of a source folder into a volume |
 //! | `temporary`, `stored_layer` | make the file system of a writable layer on disk |
 //! | `layer_space` | keeps those within the free space of the disk |
 //! | `stopped_root` | saves the files of a container that has ended |
 //! | `health` | measures a volume |
 
+mod deleted_files;
 mod fill;
 mod health;
 mod hidden_files;

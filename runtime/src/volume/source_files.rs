@@ -16,12 +16,14 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use digest_io::IoWrapper;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Uid};
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
+use super::deleted_files::{DeletedFiles, KEPT_FOR};
 use super::ignored_paths::IgnoredPaths;
 use super::populate::{PopulateLock, image_folder, is_empty, open_folder, path_of};
 use super::source_manifest::{ABSENT, Manifest, PlannedWrite};
@@ -99,16 +101,51 @@ impl OpenVolume {
         let entries = entries.into_iter().filter(|entry| !entry.is_top() && !is_manifest(entry.path.as_os_str()));
         let writes = manifest.take_source(entries, app, &ignored)?;
         // A volume that has taken over the files of a replica has those of its image, as that replica has left them.
-        let has_them = before.sources.is_empty() && self.recorded_image()?.is_some_and(|(_, image)| image == id);
+        let is_first = before.sources.is_empty();
+        let has_them = is_first && self.recorded_image()?.is_some_and(|(_, image)| image == id);
         if !has_them && !writes.is_empty() {
+            // The first source cannot tell a container's files from its own, as after `volume fill`.
+            if !is_first {
+                self.keep_own_files(&writes, &mut manifest)?;
+            }
             before.announce(&writes, app);
             self.write_manifest(&name, &before)?;
-            for write in &writes {
-                let done = write.entry.as_ref().map_or_else(|| self.delete(write), |entry| self.write(entry, write));
-                done.map_err(|error| explain(&write.path, &error))?;
-            }
+            self.perform(&writes)?;
         }
         self.write_manifest(&name, &manifest)
+    }
+
+    /// Marks the new entries that are copies of a container's files, as after `bellows cp`. No source deletes them.
+    fn keep_own_files(&self, writes: &[PlannedWrite<'_>], manifest: &mut Manifest) -> io::Result<()> {
+        for PlannedWrite { path, content, .. } in writes.iter().filter(|write| write.old.is_new()) {
+            let Some((parent, _, name)) = self.parent_of(path)? else { continue };
+            if content_of(&parent, name)? == *content {
+                manifest.entries.entry(path.clone()).and_modify(|entry| entry.is_of_container = true);
+            }
+        }
+        Ok(())
+    }
+
+    /// The deleted files give way if the source does not fit beside them.
+    fn perform(&self, writes: &[PlannedWrite<'_>]) -> io::Result<()> {
+        let deleted = DeletedFiles::new(&self.root);
+        deleted.expire(KEPT_FOR)?;
+        for write in writes {
+            let attempt =
+                || write.entry.as_ref().map_or_else(|| self.delete(write, &deleted), |one| self.write(one, write));
+            let done = attempt().or_else(|error| match error.kind() {
+                io::ErrorKind::StorageFull => deleted.expire(Duration::ZERO).and_then(|()| attempt()),
+                _ => Err(error),
+            });
+            done.map_err(|error| explain(&write.path, &error))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the folder that has an entry, that folder's path, and the entry's name.
+    fn parent_of<'p>(&self, path: &'p str) -> io::Result<Option<(OwnedFd, &'p Path, &'p OsStr)>> {
+        let Some((above, name)) = Path::new(path).parent().zip(Path::new(path).file_name()) else { return Ok(None) };
+        Ok(self.open_within(above, OFlags::DIRECTORY)?.map(|parent| (parent, above, name)))
     }
 
     /// Changes the owner of the volume's root last, so that the next call completes an interrupted one.
@@ -170,16 +207,13 @@ impl OpenVolume {
     ) -> io::Result<()> {
         let names = mounted_folder::names(&entry.path)?;
         let Some((name, above)) = names.split_last() else { return Ok(()) };
-        let mut parent = self.root.try_clone()?;
-        for folder in above {
-            parent = provide_folder(&parent, folder, 0o755, None)?;
-        }
+        let parent = provide_folders(&self.root, above)?;
         if matches!(entry.kind, SourceKind::Folder) {
             return provide_folder(&parent, name, entry.mode, entry.owner).map(drop);
         }
         let found = content_of(&parent, name)?;
         // A new mode alone is no reason to undo what a container did.
-        if !old.has(&found) && (old.content == *content || (*is_ignored && found != ABSENT)) {
+        if !old.has(&found) && (old.content == *content || (*is_ignored && old.content == ABSENT)) {
             return Ok(());
         }
         self.write_unfinished(entry, &parent)?;
@@ -201,12 +235,15 @@ impl OpenVolume {
     }
 
     /// Leaves an entry that a container has changed.
-    fn delete(&self, PlannedWrite { path, old, .. }: &PlannedWrite<'_>) -> io::Result<()> {
-        let Some((above, name)) = Path::new(path).parent().zip(Path::new(path).file_name()) else { return Ok(()) };
-        let Some(parent) = self.open_within(above, OFlags::DIRECTORY)? else { return Ok(()) };
+    fn delete(&self, PlannedWrite { path, old, .. }: &PlannedWrite<'_>, deleted: &DeletedFiles<'_>) -> io::Result<()> {
+        let Some((parent, above, name)) = self.parent_of(path)? else { return Ok(()) };
         let found = content_of(&parent, name)?;
         if found == ABSENT || !old.has(&found) {
             return Ok(());
+        }
+        // What a failed update has added was never in use.
+        if found != FOLDER && old.content != ABSENT {
+            return deleted.take(&parent, above, name);
         }
         let kind = if found == FOLDER { AtFlags::REMOVEDIR } else { AtFlags::empty() };
         match rustix::fs::unlinkat(&parent, name, kind) {
@@ -296,6 +333,11 @@ impl<'a> SourceEntry<'a> {
     }
 }
 
+/// Opens a path of folders, and creates those that are missing.
+pub(super) fn provide_folders(root: &OwnedFd, names: &[&OsStr]) -> io::Result<OwnedFd> {
+    names.iter().try_fold(root.try_clone()?, |parent, name| provide_folder(&parent, name, 0o755, None))
+}
+
 /// Opens a folder, or creates it with these attributes.
 fn provide_folder(parent: &OwnedFd, name: &OsStr, mode: u32, owner: Option<(u32, u32)>) -> io::Result<OwnedFd> {
     if let Some(folder) = open_folder(parent, name)? {
@@ -322,7 +364,7 @@ fn is_manifest(name: &OsStr) -> bool {
     name.as_bytes().starts_with(MANIFEST_PREFIX.as_bytes())
 }
 
-fn random_word() -> String {
+pub(super) fn random_word() -> String {
     format!("{:016x}", rand::random::<u64>())
 }
 

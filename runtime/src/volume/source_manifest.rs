@@ -20,13 +20,16 @@ pub(super) struct Manifest {
     pub entries: BTreeMap<String, WrittenEntry>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct WrittenEntry {
     /// A checksum, the target of a link, or the kind of the entry.
     pub content: String,
     mode: u32,
     /// The apps whose sources have had it. Apps with different sources can share a volume, so only these delete it.
     apps: BTreeSet<String>,
+    /// A container had created it before a source brought it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_container: bool,
     /// The content that an unfinished update may have given it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     next: Option<String>,
@@ -38,13 +41,18 @@ pub(super) struct PlannedWrite<'a> {
     pub entry: Option<SourceEntry<'a>>,
     pub path: String,
     pub content: String,
-    /// Git ignores the path, so it is a product of some program. The container's version then stays.
+    /// Git ignores the path, so it is a product of some program. A file that a container has created there stays.
     pub is_ignored: bool,
     /// What the manifest says of the path.
     pub old: WrittenEntry,
 }
 
 impl WrittenEntry {
+    /// Returns whether no update has begun to write it.
+    pub fn is_new(&self) -> bool {
+        self.content == ABSENT && self.next.is_none()
+    }
+
     /// Returns whether an update has left this content, and not a container.
     pub fn has(&self, content: &str) -> bool {
         self.content == content || self.next.as_deref() == Some(content)
@@ -63,10 +71,10 @@ impl Manifest {
         let mut writes = Vec::new();
         for entry in entries {
             let path = entry.path.to_string_lossy().into_owned();
-            let absent = || WrittenEntry { content: ABSENT.to_owned(), mode: 0, apps: BTreeSet::new(), next: None };
+            let absent = || WrittenEntry { content: ABSENT.to_owned(), ..WrittenEntry::default() };
             let mut old = left.remove(&path).unwrap_or_else(absent);
             old.apps.insert(app.to_owned());
-            let new = WrittenEntry { content: entry.content()?, mode: entry.mode, apps: old.apps.clone(), next: None };
+            let new = WrittenEntry { content: entry.content()?, mode: entry.mode, next: None, ..old.clone() };
             if (&old.content, old.mode, &old.next) != (&new.content, new.mode, &None) {
                 let is_ignored = ignored.has(&entry.path, false);
                 writes.push(PlannedWrite {
@@ -80,8 +88,19 @@ impl Manifest {
             self.entries.insert(path, new);
         }
 
+        // An ignored folder that has files in this source was made anew, as `dist` is by a build.
+        let is_real_file = |(path, entry): &(&String, &WrittenEntry)| {
+            entry.content != FOLDER && !path.rsplit('/').next().unwrap_or(path).starts_with('.')
+        };
+        let files = self.entries.iter().filter(is_real_file);
+        let with_files: BTreeSet<&Path> = files.flat_map(|(path, _)| Path::new(path).ancestors()).collect();
+        let is_left_out = |path: &Path, is_folder: bool| {
+            let mut ignored_folders = path.ancestors().skip(1).take_while(|folder| ignored.has(folder, true));
+            ignored.has(path, is_folder) && !ignored_folders.any(|folder| with_files.contains(folder))
+        };
         let is_deleted = |path: &String, old: &mut WrittenEntry| {
-            old.apps.contains(app) && (old.content == ABSENT || !ignored.has(Path::new(path), old.content == FOLDER))
+            let stays = old.is_of_container || is_left_out(Path::new(path), old.content == FOLDER);
+            old.apps.contains(app) && (old.content == ABSENT || !stays)
         };
         let delete =
             |(path, old)| PlannedWrite { entry: None, path, content: ABSENT.to_owned(), is_ignored: false, old };

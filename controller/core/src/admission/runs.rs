@@ -23,7 +23,7 @@ pub(super) fn start(ctx: &AdmissionContext<'_>, request: &RunRequest) -> Result<
         )));
     }
     let mut spec = spec_of_run(&app.current.spec, request);
-    let notices = leave_out_used_volumes(app, &mut spec);
+    let notices = leave_out_used_volumes(app, &mut spec, has_program(request) && view.model.group.stores_new_data());
     check_permitted(ctx, &spec)?;
     check_fields(&spec)?;
     let start = new_run(view, app, spec, if has_program(request) { RunTrigger::Command } else { RunTrigger::Manual });
@@ -73,12 +73,16 @@ fn apply_options(spec: &mut AppSpec, request: &RunRequest) {
 
 /// A volume for one writer belongs to the app's replica, unless the app is scaled to zero. Returns a notice for each one left out.
 ///
-/// A volume that follows a folder has the app's code or settings, and no database. The run shares it.
-fn leave_out_used_volumes(app: &App, spec: &mut AppSpec) -> Vec<String> {
+/// A run with a program of its own starts no second server. It shares the volumes that follow a folder, and those
+/// that `docker compose run` would mount.
+fn leave_out_used_volumes(app: &App, spec: &mut AppSpec, may_share: bool) -> Vec<String> {
     let is_wanted = app.wanted > 0 || matches!(app.current.spec.scale, Scale::Auto(_));
     let may_have_replica = is_wanted && !app.runs.stays_stopped();
     for volume in &mut spec.template.main.mounts.volumes {
-        volume.shared |= may_have_replica && app.current.spec.template.main.mounts.has_source(volume);
+        let own = &app.current.spec;
+        let is_of_compose = own.template.like_docker.is_some() && !super::image_volumes::is_for_image(own, volume);
+        volume.shared |=
+            may_have_replica && may_share && (is_of_compose || own.template.main.mounts.has_source(volume));
     }
     let left_out = spec.template.main.mounts.volumes.extract_if(.., |volume| may_have_replica && !volume.shared);
     left_out

@@ -188,7 +188,7 @@ fn add_volume_files(
             draft.app.push("files", mount.holding(json!({ "path": path, "from": draft.project.shown(&source) })));
         }
         VolumeFiles::InImage => {
-            let text = "gets its files from the built image, so only `apply --build` brings their changes";
+            let text = "gets its files from the built image, so it lacks what .dockerignore lists, and only `apply --build` brings changes; `bellows cp` adds other files";
             draft.findings.note_with(Consequence::Data, mount, &draft.project.shown(&source), text);
             volume.set_default("on_new_image", "update");
         }

@@ -387,3 +387,31 @@ fn the_files_of_a_local_run_overwrite_none_of_the_service() {
     assert_eq!(shell(cli, "shop-web", "busybox wc -l </state/rows; busybox cat /plugins/*"), "50000\nlocal-live");
     project.cluster.end();
 }
+
+#[test]
+fn a_source_destroys_no_file() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let service = "{image: busybox, init: true, command: sleep 999, volumes: [./site:/site, db:/db]}";
+    let volumes = "{dir-site: {x-bellows: {size: 16Mi}}, db: {x-bellows: {size: 16Mi}}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
+    project.write(".gitignore", "dist/\n");
+    ["site/page", "site/dist/old"].iter().for_each(|name| project.write(name, "source\n"));
+    project.must("apply -f . --wait");
+    assert!(
+        cli.run(&["run", "shop-web", "--", "sh", "-c", "echo run >/site/upload; echo run >/db/row"]).status.success()
+    );
+
+    // The upload is copied to the project's folder for a while, and a build replaces its products.
+    project.write("site/upload", "run\n");
+    project.must("apply -f . --wait");
+    for name in ["site/upload", "site/page", "site/dist/old"] {
+        fs::remove_file(project.path(name)).expect("ours");
+    }
+    project.write("site/dist/new", "source\n");
+    project.must("apply -f . --wait");
+    let list = "cd /site; echo * dist/* /db/*; cd .bellows-deleted-*; echo *.* dist/*";
+    assert_eq!(shell(cli, "shop-web", list), "dist upload dist/new /db/row\npage.deleted dist/old.deleted\n");
+    project.cluster.end();
+}
