@@ -165,8 +165,9 @@ pub(super) fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String
     let leaves_docker =
         before.template.like_docker.is_some() && (spec.template.like_docker.is_none() || spec.most_replicas() > 1);
     let mount = writable.find(|mount| {
-        has_files(spec, &mount.path)
-            && (leaves_docker || !has_files(before, &mount.path))
+        let is_copy = has_files(spec, &mount.path) && (leaves_docker || !has_files(before, &mount.path));
+        // The copy of a build context is in the image.
+        (is_copy || (leaves_docker && mount.on_new_image == OnNewImage::Update))
             && spec.volumes().iter().all(|kept| kept.path != mount.path)
     })?;
     let remedy = match leaves_docker {
@@ -179,7 +180,7 @@ pub(super) fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String
         false => "Move those files away to keep the volume, or first apply the app without this mount",
     };
     Some(format!(
-        "{} has the data of volume {}, and would become a read-only copy of local files. {remedy}",
+        "{} has the data of volume {}, and would become a read-only copy of local files, or the image's folder. {remedy}",
         mount.path, mount.name
     ))
 }

@@ -357,6 +357,12 @@ fn a_mounted_build_context_takes_over_what_the_service_has_written_there() {
 
     assert!(cli.run(&["run", "shop-web", "--", "sh", "-c", ": >/app/task"]).status.success());
 
+    let file = fs::read_to_string(project.path("compose.yaml")).expect("readable");
+    project.write("compose.yaml", &file.replace("init:", "x-bellows: {priority: 0}, init:"));
+    let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
+    assert!(refusal.contains("like_docker: {}"), "{refusal}");
+    project.write("compose.yaml", &file);
+
     // The revision from before the volume brings its own code back.
     project.write("web/code", "bad");
     project.must("apply -f . --build --wait");
