@@ -104,10 +104,7 @@ impl OpenVolume {
         let is_first = before.sources.is_empty();
         let has_them = is_first && self.recorded_image()?.is_some_and(|(_, image)| image == id);
         if !has_them && !writes.is_empty() {
-            // The first source cannot tell a container's files from its own, as after `volume fill`.
-            if !is_first {
-                self.keep_own_files(&writes, &mut manifest)?;
-            }
+            self.keep_own_files(&writes, is_first, &mut manifest)?;
             before.announce(&writes, app);
             self.write_manifest(&name, &before)?;
             self.perform(&writes)?;
@@ -115,11 +112,14 @@ impl OpenVolume {
         self.write_manifest(&name, &manifest)
     }
 
-    /// Marks the new entries that are copies of a container's files, as after `bellows cp`. No source deletes them.
-    fn keep_own_files(&self, writes: &[PlannedWrite<'_>], manifest: &mut Manifest) -> io::Result<()> {
-        for PlannedWrite { path, content, .. } in writes.iter().filter(|write| write.old.is_new()) {
+    /// Marks the new entries that a container has created already, and that stay its own: copies, as after `bellows cp`,
+    /// and other versions of what git ignores. The first source may find copies of itself, as after `volume fill`.
+    fn keep_own_files(&self, writes: &[PlannedWrite<'_>], is_first: bool, manifest: &mut Manifest) -> io::Result<()> {
+        for PlannedWrite { path, content, is_ignored, .. } in writes.iter().filter(|write| write.old.is_new()) {
             let Some((parent, _, name)) = self.parent_of(path)? else { continue };
-            if content_of(&parent, name)? == *content {
+            let found = content_of(&parent, name)?;
+            let is_own = if found == *content { !is_first } else { *is_ignored && found != ABSENT };
+            if is_own {
                 manifest.entries.entry(path.clone()).and_modify(|entry| entry.is_of_container = true);
             }
         }
@@ -213,7 +213,8 @@ impl OpenVolume {
         }
         let found = content_of(&parent, name)?;
         // A new mode alone is no reason to undo what a container did.
-        if !old.has(&found) && (old.content == *content || (*is_ignored && old.content == ABSENT)) {
+        let is_of_container = *is_ignored && found != ABSENT && (old.content == ABSENT || old.is_of_container);
+        if !old.has(&found) && (old.content == *content || is_of_container) {
             return Ok(());
         }
         self.write_unfinished(entry, &parent)?;

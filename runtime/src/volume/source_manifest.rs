@@ -60,7 +60,7 @@ impl WrittenEntry {
 }
 
 impl Manifest {
-    /// Records a source as written, and returns what that takes. Deletions come first, because they free space.
+    /// Records a source as written, and returns what that takes. Deletions come first, so that their space can be reused.
     pub fn take_source<'a>(
         &mut self,
         entries: impl Iterator<Item = SourceEntry<'a>>,
@@ -88,18 +88,8 @@ impl Manifest {
             self.entries.insert(path, new);
         }
 
-        // An ignored folder that has files in this source was made anew, as `dist` is by a build.
-        let is_real_file = |(path, entry): &(&String, &WrittenEntry)| {
-            entry.content != FOLDER && !path.rsplit('/').next().unwrap_or(path).starts_with('.')
-        };
-        let files = self.entries.iter().filter(is_real_file);
-        let with_files: BTreeSet<&Path> = files.flat_map(|(path, _)| Path::new(path).ancestors()).collect();
-        let is_left_out = |path: &Path, is_folder: bool| {
-            let mut ignored_folders = path.ancestors().skip(1).take_while(|folder| ignored.has(folder, true));
-            ignored.has(path, is_folder) && !ignored_folders.any(|folder| with_files.contains(folder))
-        };
         let is_deleted = |path: &String, old: &mut WrittenEntry| {
-            let stays = old.is_of_container || is_left_out(Path::new(path), old.content == FOLDER);
+            let stays = old.is_of_container || ignored.has(Path::new(path), old.content == FOLDER);
             old.apps.contains(app) && (old.content == ABSENT || !stays)
         };
         let delete =

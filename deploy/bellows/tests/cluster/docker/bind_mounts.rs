@@ -388,8 +388,10 @@ fn the_files_of_a_local_run_overwrite_none_of_the_service() {
 
     // A folder whose volume is about empty can still get files.
     fs::remove_file(project.path("state/rows")).expect("ours");
-    ["plugins/a", "plugins/a.cache"].iter().for_each(|name| project.write(name, "local-"));
-    project.must("apply -f . --wait");
+    for content in ["first-", "local-"] {
+        ["plugins/a", "plugins/a.cache"].iter().for_each(|name| project.write(name, content));
+        project.must("apply -f . --wait");
+    }
     assert_eq!(shell(cli, "shop-web", "busybox wc -l </state/rows; busybox cat /plugins/*"), "50000\nlocal-live");
     project.cluster.end();
 }
@@ -402,22 +404,22 @@ fn a_source_destroys_no_file() {
     let service = "{image: busybox, init: true, command: sleep 999, volumes: [./site:/site, db:/db]}";
     let volumes = "{dir-site: {x-bellows: {size: 16Mi}}, db: {x-bellows: {size: 16Mi}}}";
     project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
-    project.write(".gitignore", "dist/\n");
-    ["site/page", "site/dist/old"].iter().for_each(|name| project.write(name, "source\n"));
+    project.write(".gitignore", "media/\n");
+    ["site/page", "site/media/old"].iter().for_each(|name| project.write(name, "source\n"));
     project.must("apply -f . --wait");
     assert!(
         cli.run(&["run", "shop-web", "--", "sh", "-c", "echo run >/site/upload; echo run >/db/row"]).status.success()
     );
 
-    // The upload is copied to the project's folder for a while, and a build replaces its products.
+    // The upload is copied to the project's folder for a while, and another laptop has other ignored files.
     project.write("site/upload", "run\n");
     project.must("apply -f . --wait");
-    for name in ["site/upload", "site/page", "site/dist/old"] {
+    for name in ["site/upload", "site/page", "site/media/old"] {
         fs::remove_file(project.path(name)).expect("ours");
     }
-    project.write("site/dist/new", "source\n");
+    project.write("site/media/new", "source\n");
     project.must("apply -f . --wait");
-    let list = "cd /site; echo * dist/* /db/*; cd .bellows-deleted-*; echo *.* dist/*";
-    assert_eq!(shell(cli, "shop-web", list), "dist upload dist/new /db/row\npage.deleted dist/old.deleted\n");
+    let list = "cd /site; echo * media/* /db/*; cd .bellows-deleted-*; echo *";
+    assert_eq!(shell(cli, "shop-web", list), "media upload media/new media/old /db/row\npage.deleted\n");
     project.cluster.end();
 }
