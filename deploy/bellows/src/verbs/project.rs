@@ -9,7 +9,7 @@ use bellows_proto::operator::{
 };
 use bellows_proto::types::AppSpec;
 use bellows_proto::types::app_spec::Kind;
-use bellows_types::app::names::dashed;
+use bellows_types::app::names::{dashed, is_volume_of_folder};
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
@@ -48,7 +48,7 @@ pub enum ProjectCommand {
     Rm {
         #[command(flatten)]
         project: ProjectName,
-        /// Also delete the project's own volumes, with their data
+        /// Also delete the project's own volumes, with their data. Those of bind mounts stay, as their folders do under Docker
         #[arg(long)]
         volumes: bool,
         #[command(flatten)]
@@ -222,7 +222,7 @@ impl<'g> DeployedProject<'g> {
         output::result(self.globals, &view, &text)
     }
 
-    /// Returns the project's volumes, each with whether to delete it. External volumes and those of other apps always stay.
+    /// Returns the project's volumes, each with whether to delete it. External volumes, bind mounts and those of other apps stay.
     async fn volumes(&mut self, deletes: bool) -> Result<BTreeMap<String, bool>, Failure> {
         let request = TenantRequest { tenant: self.globals.tenant.clone() };
         let volumes = self.connection.call(async |client| client.list_volumes(request.clone()).await).await?.volumes;
@@ -245,7 +245,8 @@ impl<'g> DeployedProject<'g> {
                 let is_of_project = rest.is_some_and(|rest| mounted.contains(&*name) || rest.contains("--"));
                 let is_own =
                     is_of_project && !external.contains(&*name) && users.iter().all(|app| apps.contains(&**app));
-                found.insert(name, deletes && is_own);
+                let is_deleted = deletes && is_own && !is_volume_of_folder(&self.name, &name);
+                found.insert(name, is_deleted);
             }
         }
         Ok(found)

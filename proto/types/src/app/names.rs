@@ -16,6 +16,11 @@ const WELL_KNOWN_TCP_PORTS: [u16; 33] = [
     7687, 8883, 9042, 9092, 11211, 11300, 26257, 26379, 27017, 28015, 33060, 61613, 61616,
 ];
 
+/// Returns whether a project's volume stands for a bind mount. That of the project's own folder has only one dash.
+pub fn is_volume_of_folder(project: &str, volume: &str) -> bool {
+    volume.strip_prefix(&dashed(project)).is_some_and(|rest| rest == "-dir" || rest.starts_with("--dir-"))
+}
+
 /// `aliases` and `all_ports` are for the apps of the same project. Without a project they are for the whole tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppNames {
