@@ -158,6 +158,7 @@ async fn a_crash_starts_the_next_attempt_and_an_unresponsive_replica_is_killed()
         batch.orders[0].action = Some(bellows_proto::node::order::Action::Start(bellows_proto::node::Start {
             predecessor: None,
             measured_memory_bytes: 0,
+            is_untried: false,
             app: 1,
             revision: 1,
             spec_digest: vec![8; 32],

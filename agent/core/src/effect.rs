@@ -73,7 +73,8 @@ pub enum Effect {
     Pull { image: String },
     /// Start an attempt, which may use idle CPU beyond its limit until `LimitCpu`. Answered by `Launched` or `LaunchFailed`, later by `Exited`.
     /// [`crate::AgentCore::quota_limit`] replaces the memory limit of the spec.
-    Launch { replica: ReplicaId, attempt: u32, digest: SpecDigest, oom_score: i16 },
+    /// With `is_untried`, a conflict in a volume that follows a folder fails the launch.
+    Launch { replica: ReplicaId, attempt: u32, digest: SpecDigest, oom_score: i16, is_untried: bool },
     /// Give all processes of the attempt this `oom_score_adj`.
     SetOomScore { replica: ReplicaId, attempt: u32, score: i16 },
     /// The replica has started: apply its own CPU limit.

@@ -101,10 +101,13 @@ impl AgentCore {
     fn obey(&mut self, now: Timestamp, id: LastOrder, order: Order, reserved: &mut Reserved) -> Result<(), Rejection> {
         let Order { replica, action, reason, .. } = order;
         match action {
-            OrderAction::Start { app, revision, digest, predecessor, measured_memory } => {
+            OrderAction::Start { app, revision, digest, predecessor, measured_memory, is_untried } => {
                 let start = AcceptedStart { replica, app, revision, digest, reason, order: id, predecessor };
                 self.start_replica(now, start, reserved)?;
-                self.replicas.entry(replica).and_modify(|started| started.desired.measured_memory = measured_memory);
+                self.replicas.entry(replica).and_modify(|started| {
+                    started.desired.measured_memory = measured_memory;
+                    started.desired.is_untried = is_untried;
+                });
                 Ok(())
             }
             OrderAction::Standby(terms) => self.order_standby(now, id, replica, *terms),

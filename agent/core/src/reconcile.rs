@@ -145,8 +145,9 @@ impl AgentCore {
         let (attempt, digest) = (replica.observed.attempt, replica.digest);
         let (crashes, last_exit) = (replica.observed.consecutive_crashes, replica.observed.last_exit);
         let quota_limit = replica.observed.memory.quota_limit;
+        let is_untried = replica.desired.is_untried;
         self.persist(Record::Attempt { replica: id, attempt, crashes, last_exit, quota_limit });
-        self.effects.push(Effect::Launch { replica: id, attempt, digest, oom_score });
+        self.effects.push(Effect::Launch { replica: id, attempt, digest, oom_score, is_untried });
         self.unreported.insert(id);
     }
 

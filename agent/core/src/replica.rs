@@ -56,6 +56,8 @@ pub(crate) struct DesiredState {
     /// What the leader has reserved at its start, if its app declares no memory. Not persisted: after a restart of the
     /// agent, the replica's own use counts.
     pub(crate) measured_memory: Bytes,
+    /// See [`crate::Effect::Launch`]. It ends with the first launch that works, and is not persisted.
+    pub(crate) is_untried: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -199,6 +201,7 @@ impl ManagedReplica {
             stop_if_idle: None,
             predecessor,
             measured_memory: Bytes(0),
+            is_untried: false,
         };
         let observed = ObservedState {
             attempt: 1,

@@ -24,6 +24,7 @@ impl AgentCore {
         let launching = self.live_attempt(id, attempt).filter(|r| r.observed.phase == Phase::Launching);
         let Some(replica) = launching else { return };
         replica.begin_running(now, address, ActivityTracker::launched(now));
+        replica.desired.is_untried = false;
         replica.observed.unanswered = replica.spec.ready_port.is_some() && !replica.spec.health.needs_an_answer();
         replica.observed.startup_cpu = startup_cpu;
         // It no longer counts as starting, and is not measured yet.

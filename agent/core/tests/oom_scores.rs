@@ -38,6 +38,7 @@ fn start(core: &mut AgentCore, index: usize, size: Size) {
         digest,
         predecessor: None,
         measured_memory: Default::default(),
+        is_untried: false,
     };
     let order = Order { sequence: OrderSequence(replica.counter), replica, action, reason: Reason::default() };
     let inputs = [

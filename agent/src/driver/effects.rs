@@ -50,7 +50,9 @@ impl Driver {
             Effect::CloseSession { session, message } => self.close_session(session, message),
             Effect::PublishEndpoint(endpoint) => self.publish_endpoint(endpoint),
             Effect::Pull { image } => self.pull(image),
-            Effect::Launch { replica, attempt, oom_score, .. } => self.launch(replica, attempt, oom_score),
+            Effect::Launch { replica, attempt, oom_score, is_untried, .. } => {
+                self.launch(replica, attempt, oom_score, is_untried)
+            }
             Effect::SetOomScore { replica, attempt, score } => self.set_oom_score(replica, attempt, score),
             Effect::LimitCpu { replica, attempt, is_borrowed } => self.limit_cpu(replica, attempt, is_borrowed),
             Effect::LowerCpu { replica, attempt } => self.lower_cpu(replica, attempt),
@@ -117,9 +119,9 @@ impl Driver {
         }
     }
 
-    fn launch(&self, replica: ReplicaId, attempt: u32, oom_score: i16) {
+    fn launch(&self, replica: ReplicaId, attempt: u32, oom_score: i16, is_untried: bool) {
         if let Some((app, spec)) = self.core.app_of(replica).zip(self.spec_of(replica)) {
-            return self.queue.push(Job::Launch { replica, app, attempt, spec, oom_score });
+            return self.queue.push(Job::Launch { replica, app, attempt, spec, oom_score, is_untried });
         }
         let failure = LaunchFailure::Permanent(NO_SPEC.to_owned());
         self.send_event_later(async move { Input::LaunchFailed { replica, attempt, failure } });

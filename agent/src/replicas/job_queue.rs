@@ -21,6 +21,7 @@ pub(crate) enum Job {
         attempt: u32,
         spec: Arc<AppSpec>,
         oom_score: i16,
+        is_untried: bool,
     },
     /// Set those of [`JobQueue::oom_scores`].
     SetOomScores,

@@ -12,3 +12,4 @@ pub(crate) mod oom_scores;
 pub(crate) mod pending_freezes;
 pub(crate) mod port_watcher;
 pub(crate) mod swap_outs;
+mod volume_sources;

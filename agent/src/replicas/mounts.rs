@@ -9,7 +9,7 @@ use bellows_agent_core::ReplicaId;
 use bellows_agent_core::input::LaunchFailure;
 use bellows_image::Image;
 use bellows_proto::types::folder_entry::Content;
-use bellows_proto::types::{AppSpec, FileMount, FolderEntry, OnNewImage, SecretMount, VolumeMount};
+use bellows_proto::types::{AppSpec, FileMount, FolderEntry, SecretMount, VolumeMount};
 use bellows_registry::blocking;
 use bellows_runtime::mount_spec::{
     ContainerMount, MountSource, MountedEntry, MountedEntryKind, MountedFile, MountedFolder, PackedFiles,
@@ -23,6 +23,7 @@ use bellows_types::error_chain;
 use nix::sys::signal::Signal;
 
 use super::containers::{ContainerRuntime, container_id};
+use super::volume_sources::{PreparedVolume, failed};
 use crate::images::Images;
 use crate::leader::secrets::SecretCache;
 use crate::volumes::VolumeStore;
@@ -52,6 +53,7 @@ impl ReplicaMounts {
         replica: ReplicaId,
         app: &AppSpec,
         image: &Image,
+        is_untried: bool,
         spec: &mut ContainerSpec,
     ) -> Result<Vec<OpenVolume>, LaunchFailure> {
         let mut mounted = Vec::new();
@@ -64,12 +66,13 @@ impl ReplicaMounts {
         for volume in &mounts.volumes {
             let (file, mount) = self.volumes.claim(replica, app, volume).map_err(|error| failed(volume, &error))?;
             let chosen = Some(&*volume.owner).filter(|name| !name.is_empty()).map(owner).transpose()?;
-            let writer = |(uid, gid): (u32, u32)| match chosen {
+            let writer = |user| match chosen {
                 Some((uid, gid)) => Ok((uid.into(), gid.into())),
                 // A writer that starts later takes the volume from root.
                 None if volume.read_only => Ok((0, 0)),
-                None => writer_of(&image.root, Path::new(&volume.path), (uid, gid)),
+                None => writer_of(&image.root, Path::new(&volume.path), user).map_err(|error| failed(volume, &error)),
             };
+            let prepared = PreparedVolume { mount: &mount, volume, app, images: &self.images, is_untried };
             if let Some(source) = mounts.files.iter().find(|file| is_source(file, volume)) {
                 let ((uid, gid), packed) = (owner(&source.owner)?, self.packed_root(source)?);
                 let entries = folder_entries(source);
@@ -77,10 +80,9 @@ impl ReplicaMounts {
                     Some(root) => SourceFolder::Image { root, id: &source.packed, path: Path::new(PACKED_PATH) },
                     None => SourceFolder::Entries(&entries),
                 };
-                let updated = writer((uid.into(), gid.into())).and_then(|to| mount.update_from(folder, &app.name, to));
-                updated.map_err(|error| failed(volume, &error))?;
+                prepared.follow(folder, writer((uid.into(), gid.into()))?)?;
             }
-            follow_image(&mount, volume, app, image, || writer(user))?;
+            prepared.take_image(image, || writer(user))?;
             let &VolumeMount { read_only, no_copy, shared, .. } = volume;
             let options = VolumeMountOptions { read_only, no_copy, shared, owner: chosen };
             add(&volume.path, MountSource::Volume(file, options));
@@ -175,36 +177,6 @@ impl ReplicaMounts {
     fn running(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, (u32, Arc<AppSpec>)>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn failed(volume: &VolumeMount, error: &(dyn std::error::Error + 'static)) -> LaunchFailure {
-    LaunchFailure::Transient(format!("volume {}: {}", volume.name, error_chain(error)))
-}
-
-/// Carries out `on_new_image`. `writer` returns who gets a volume that is filled now.
-fn follow_image(
-    mount: &OpenVolume,
-    volume: &VolumeMount,
-    app: &AppSpec,
-    image: &Image,
-    writer: impl FnOnce() -> std::io::Result<(u32, u32)>,
-) -> Result<(), LaunchFailure> {
-    let (root, id, path) = (&*image.root, &*image.digest.to_string(), Path::new(&volume.path));
-    let would_hide = match volume.on_new_image() {
-        OnNewImage::Unspecified => Ok(false),
-        OnNewImage::Stop => mount.hides_files_of(root, id, path),
-        OnNewImage::Update => writer()
-            .and_then(|owner| mount.update_from(SourceFolder::Image { root, id, path }, &app.name, owner))
-            .map(|()| false),
-    };
-    if !would_hide.map_err(|error| failed(volume, &error))? {
-        return Ok(());
-    }
-    let VolumeMount { name, path, .. } = volume;
-    Err(LaunchFailure::Permanent(format!(
-        "volume {name} would hide the image's new files. To keep the data, add `volumes: [{{name: {name}, path: {path}}}]`; \
-         to use the image's files instead, add `disposable: [{path}]`"
-    )))
 }
 
 fn file_source(file: &FileMount, packed: Option<PathBuf>, owner: (u16, u16)) -> MountSource {

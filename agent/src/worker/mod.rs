@@ -72,8 +72,8 @@ impl Worker {
 
     fn perform(&self, job: Job) {
         match job {
-            Job::Launch { replica, app, attempt, spec, oom_score } => {
-                self.launch(replica, attempt, app, &spec, oom_score)
+            Job::Launch { replica, app, attempt, spec, oom_score, is_untried } => {
+                self.launch(replica, attempt, app, &spec, oom_score, is_untried)
             }
             Job::SetOomScores => self.queue.oom_scores.set_all(|id, score| {
                 log_failure("set the OOM score of", id, self.containers.set_oom_score(id, score));
@@ -113,8 +113,16 @@ impl Worker {
         }
     }
 
-    fn launch(&self, replica: ReplicaId, attempt: u32, app: AppId, spec: &Arc<AppSpec>, oom_score: i16) {
-        match self.try_launch(replica, attempt, app, spec, oom_score) {
+    fn launch(
+        &self,
+        replica: ReplicaId,
+        attempt: u32,
+        app: AppId,
+        spec: &Arc<AppSpec>,
+        oom_score: i16,
+        is_untried: bool,
+    ) {
+        match self.try_launch(replica, attempt, app, spec, oom_score, is_untried) {
             Ok(running) => {
                 self.attempts.started(replica, attempt);
                 let logged = self.containers.log_until_forgotten(&running.id).map(|files| {
@@ -143,11 +151,12 @@ impl Worker {
         app: AppId,
         spec: &AppSpec,
         oom_score: i16,
+        is_untried: bool,
     ) -> Result<RunningContainer, LaunchFailure> {
         let image = self.images.ready(own_manifest(spec)).map_err(|error| failure::of_image(&error))?;
         let container = container_spec(container_id(replica, attempt), replica, &self.node, spec, &image);
         let mut container = container.map_err(|error| failure::of_image(&error))?;
-        let _volumes = self.mounts.add_all(replica, spec, &image, &mut container)?;
+        let _volumes = self.mounts.add_all(replica, spec, &image, is_untried, &mut container)?;
         container.stored_layer = self.mounts.claim_layer(replica, app, spec)?;
         container.limits = startup_limits(container.limits, self.cpu_milli);
         container.oom_score = oom_score;

@@ -243,9 +243,6 @@ pub struct ApplyExtras {
     pub pulls: Vec<PlannedImage>,
     /// For a dry run: the images that its client would build and load first.
     pub builds: Vec<PlannedImage>,
-    /// The keys of the volumes that get their first source, and that have files or could not be measured.
-    #[serde(default)]
-    pub filled_volumes: BTreeSet<String>,
 }
 
 /// Has the fields of [`Request::SetSecret`].

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use bellows_proto::types::folder_entry::Content;
 use bellows_proto::types::{FileMount, Folder, FolderEntry};
-use bellows_types::app::files::{MAX_FOLDER_ENTRIES, OUTER_IGNORE_RULES};
+use bellows_types::app::files::MAX_FOLDER_ENTRIES;
 
-use super::{outer_ignore_rules, saved_text};
+use super::saved_text;
 
 /// An app has at most 256 KiB with its files.
 pub const MAX_BYTES: usize = 250 << 10;
@@ -59,25 +59,13 @@ impl FileSource {
     /// Returns the source itself, and then all that it contains. Entries are read as they are needed, in no fixed order.
     pub fn entries(&self) -> impl Iterator<Item = Result<LocalEntry, FileSourceError>> {
         let walk = walkdir::WalkDir::new(&self.source).into_iter();
-        let own = walk.filter_entry(|found| found.depth() == 0 || !is_macos_metadata(found.path())).map(|found| {
+        walk.filter_entry(|found| found.depth() == 0 || !is_macos_metadata(found.path())).map(|found| {
             let found = found.map_err(|error| FileSourceError::Entry {
                 path: error.path().unwrap_or(&self.source).to_owned(),
                 cause: error.into_io_error().unwrap_or_else(|| io::ErrorKind::InvalidData.into()),
             })?;
             self.entry(&found).map_err(|cause| FileSourceError::Entry { path: found.into_path(), cause })
-        });
-        own.chain(self.ignore_rules().transpose())
-    }
-
-    fn ignore_rules(&self) -> Result<Option<LocalEntry>, FileSourceError> {
-        let rules = (self.fills_volume && self.source.is_dir()).then(|| outer_ignore_rules::read(&self.source));
-        let rules = rules.transpose().map_err(|cause| FileSourceError::Entry { path: ".gitignore".into(), cause })?;
-        let entry = |text: String| LocalEntry {
-            path: OUTER_IGNORE_RULES.to_owned(),
-            mode: FILE_MODE,
-            content: LocalContent::Text(text.into_bytes()),
-        };
-        Ok(rules.flatten().map(entry))
+        })
     }
 
     fn entry(&self, found: &walkdir::DirEntry) -> io::Result<LocalEntry> {

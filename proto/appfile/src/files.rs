@@ -49,7 +49,8 @@ pub fn add_field(app: &mut BlockFormat<DeclaredApp>) {
 /// The app has the content of the sources that fit into it, in their order.
 fn set_files(app: &mut DeclaredApp, items: Vec<FileItem>) {
     let written = items.iter().filter(|item| item.source.is_none());
-    let mut bytes: usize = written.map(|item| content_bytes(&item.mount)).sum();
+    let patterns = app.spec.mounts.iter().flat_map(|mounts| &mounts.volumes).flat_map(|volume| &volume.gitignore);
+    let mut bytes: usize = written.map(|item| content_bytes(&item.mount)).chain(patterns.map(String::len)).sum();
     for FileItem { mut mount, source, .. } in items {
         if let Some(source) = source {
             if bytes + content_bytes(&mount) > MAX_BYTES {

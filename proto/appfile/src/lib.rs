@@ -53,7 +53,6 @@ mod jobs;
 mod metrics;
 mod mounts;
 mod observability;
-mod outer_ignore_rules;
 mod placement;
 mod policy;
 mod pools;

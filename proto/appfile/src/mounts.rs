@@ -1,13 +1,13 @@
 //! `secrets`, `volumes`, `host_folders`, `tmpfs` and `disposable`.
 
-use bellows_proto::types::{AppSpec, HostFolder, Mounts, OnNewImage, SecretMount, TmpfsMount, VolumeMount};
+use bellows_proto::types::{AppSpec, HostFolder, Mounts, OnConflict, OnNewImage, SecretMount, TmpfsMount, VolumeMount};
 use bellows_types::app::bounds;
 use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, SECRET_SIGNALS, is_file_name, is_secret_template};
 use serde_json::json;
 
 use super::block::{Block, Problems};
 use super::block_format::BlockFormat;
-use super::collections::long_list;
+use super::collections::{list, long_list};
 use super::container::user;
 use super::files::{OWNER, PATH, mode, path};
 use super::scalars::{NOT_BLANK, boolean, expect, keyword, name, non_empty_text, size, text};
@@ -130,6 +130,16 @@ fn volume() -> ValueFormat<VolumeMount> {
         .field("on_new_image", keyword(&choices.map(|(word, choice)| (word, i32::from(choice)))), |volume| &mut volume.on_new_image)
         .default(0)
         .describe("If a new image has other files at `path`: `keep` those of the volume, `stop` the rollout, or `update` the volume [default: {}]");
+    let choices = [("stop", OnConflict::Unspecified), ("keep", OnConflict::Keep), ("replace", OnConflict::Replace)];
+    block
+        .field("on_conflict", keyword(&choices.map(|(word, choice)| (word, i32::from(choice)))), |volume| &mut volume.on_conflict)
+        .default(0)
+        .describe("If a folder that it follows changes a file that the app has written: `stop` the rollout, `keep` the app's version, or `replace` it [default: {}]");
+    block
+        .field("gitignore", list("a list of patterns, for example [/uploads/]", non_empty_text(NOT_BLANK)), |volume| {
+            &mut volume.gitignore
+        })
+        .describe("Patterns as in `.gitignore`, of files that stay when a folder that it follows lacks them");
     block.build().named("Volume", "Storage on one node that outlives replicas")
 }
 

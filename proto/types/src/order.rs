@@ -28,6 +28,9 @@ pub enum OrderAction {
         /// What the leader reserves for it if its app declares no memory. Otherwise zero.
         #[serde(default)]
         measured_memory: Bytes,
+        /// The revision has never worked, so a conflict in a volume that follows a folder may stop the launch.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_untried: bool,
     },
     /// Takes the replica out of rotation and keeps it alive.
     Park,
@@ -114,13 +117,14 @@ mod wire {
     impl From<&OrderAction> for Action {
         fn from(action: &OrderAction) -> Self {
             match action {
-                OrderAction::Start { app, revision, digest, predecessor, measured_memory } => {
+                OrderAction::Start { app, revision, digest, predecessor, measured_memory, is_untried } => {
                     Self::Start(proto::Start {
                         app: app.0,
                         revision: revision.0,
                         spec_digest: digest.0.to_vec(),
                         predecessor: predecessor.as_deref().map(Into::into),
                         measured_memory_bytes: measured_memory.0,
+                        is_untried: *is_untried,
                     })
                 }
                 OrderAction::Park => Self::Park(proto::Park {}),
@@ -148,6 +152,7 @@ mod wire {
                     digest: SpecDigest::from_wire("start.spec_digest", &start.spec_digest)?,
                     predecessor: start.predecessor.map(|state| Box::new(state.into())),
                     measured_memory: Bytes(start.measured_memory_bytes),
+                    is_untried: start.is_untried,
                 },
                 Action::Park(_) => Self::Park,
                 Action::Unpark(_) => Self::Unpark,

@@ -1,4 +1,4 @@
-//! Keeps the files that have left the source of a volume. The volume may have had their only copy.
+//! Keeps the files that have left the source of a volume for a while, in case that was a mistake.
 //!
 //! Each update moves them into one folder in the volume's root. They get an ending there, so that programs that read
 //! all `.conf` files of a tree skip them.
@@ -15,7 +15,7 @@ use super::populate::path_of;
 use super::source_files::{provide_folders, random_word};
 
 const PREFIX: &str = ".bellows-deleted-";
-pub(super) const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
+const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
 
 /// The folder of one update, which is created with its first file.
 pub(super) struct DeletedFiles<'a> {
@@ -37,11 +37,19 @@ impl<'a> DeletedFiles<'a> {
         Ok(rustix::fs::renameat(parent, name, provide_folders(self.root, &folders)?, kept)?)
     }
 
-    /// Removes the folders of this and earlier updates that have at least this age.
-    pub fn expire(&self, age: Duration) -> io::Result<()> {
+    pub fn remove_expired(&self) -> io::Result<()> {
+        self.remove_older_than(KEPT_FOR)
+    }
+
+    pub fn remove_earlier(&self) -> io::Result<()> {
+        self.remove_older_than(Duration::ZERO)
+    }
+
+    /// Never removes the folder of this update.
+    fn remove_older_than(&self, age: Duration) -> io::Result<()> {
         for entry in fs::read_dir(path_of(self.root))? {
             let entry = entry?;
-            if !entry.file_name().as_bytes().starts_with(PREFIX.as_bytes()) {
+            if !entry.file_name().as_bytes().starts_with(PREFIX.as_bytes()) || entry.file_name() == *self.name {
                 continue;
             }
             let found = entry.metadata()?;

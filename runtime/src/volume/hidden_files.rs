@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
 use super::populate::{image_folder, path_of};
-use super::source_files::checksum;
+use super::source_folder::checksum;
 use super::{OpenVolume, tree_copy};
 
 /// Its value is the checksum, a space, and the id of the latest image with these files.
@@ -40,12 +40,17 @@ impl OpenVolume {
 
     /// Returns the checksum of the files with which the volume has started, and the latest image that has them.
     pub(super) fn recorded_image(&self) -> io::Result<Option<(String, String)>> {
-        let mut value = [0; 256];
-        let text = match rustix::fs::fgetxattr(&self.root, ATTRIBUTE, &mut value) {
-            Err(Errno::NODATA) => return Ok(None),
-            length => String::from_utf8_lossy(&value[..length?]).into_owned(),
-        };
+        let text = self.attribute(ATTRIBUTE)?.unwrap_or_default();
         Ok(text.split_once(' ').map(|(files, id)| (files.to_owned(), id.to_owned())))
+    }
+
+    /// Reads an extended attribute of the volume's root.
+    pub(super) fn attribute(&self, name: &str) -> io::Result<Option<String>> {
+        let mut value = [0; 256];
+        match rustix::fs::fgetxattr(&self.root, name, &mut value) {
+            Err(Errno::NODATA) => Ok(None),
+            length => Ok(Some(String::from_utf8_lossy(&value[..length?]).into_owned())),
+        }
     }
 }
 

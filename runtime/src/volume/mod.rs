@@ -8,7 +8,7 @@
 //! | `populate`, `tree_copy` | give an empty volume the image's files |
 //! | `fill` | gives a new volume the files of an archive |
 //! | `hidden_files` | finds out whether a volume would hide files of a new image |
-//! | `source_files`, `source_manifest`, `ignored_paths`, `deleted_files` | write the changes of a source folder into a volume |
+//! | `source_folder`, `source_manifest`, `source_conflicts`, `source_files`, `deleted_files` | write the changes of a source folder into a volume |
 //! | `temporary`, `stored_layer` | make the file system of a writable layer on disk |
 //! | `layer_space` | keeps those within the free space of the disk |
 //! | `stopped_root` | saves the files of a container that has ended |
@@ -18,12 +18,13 @@ mod deleted_files;
 mod fill;
 mod health;
 mod hidden_files;
-mod ignored_paths;
 mod layer_space;
 mod offline;
 mod populate;
 mod programs;
+mod source_conflicts;
 mod source_files;
+mod source_folder;
 mod source_manifest;
 mod space;
 mod stopped_root;
@@ -48,7 +49,9 @@ pub use self::layer_space::MountedLayer;
 pub use self::offline::{UnmountedVolume, format};
 pub use self::populate::writer_of;
 pub use self::programs::missing_requirement;
-pub use self::source_files::SourceFolder;
+pub use self::source_conflicts::ConflictRule;
+pub use self::source_files::SourceUpdate;
+pub use self::source_folder::SourceFolder;
 pub use self::space::{allocate, reserve};
 pub use self::stopped_root::{FolderToSave, StoppedRoot};
 pub use self::stored_layer::format_layer;

@@ -1,7 +1,8 @@
 //! Writes the changes of a source folder into a volume in which containers write too.
 //!
 //! A manifest in the volume lists what was written. An entry that the source has not changed since is left alone,
-//! whatever the containers did with it. Nothing that they wrote is deleted: if it is in the way, it is renamed.
+//! whatever the containers did with it. All conflicts are found before the first write. Nothing that a container has
+//! written is deleted: if it has to give way, it is renamed.
 //!
 //! The manifest also names each change before it is made. A rollback thus undoes an update that has failed halfway.
 //!
@@ -14,127 +15,143 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
-use digest_io::IoWrapper;
-use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Uid};
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Uid, XattrFlags};
 use rustix::io::Errno;
-use sha2::{Digest, Sha256};
 
-use super::deleted_files::{DeletedFiles, KEPT_FOR};
-use super::ignored_paths::IgnoredPaths;
-use super::populate::{PopulateLock, image_folder, is_empty, open_folder, path_of};
-use super::source_manifest::{ABSENT, Manifest, PlannedWrite};
-use super::{OpenVolume, tree_copy};
-use crate::mount_spec::{MountedEntry, MountedEntryKind};
+use super::OpenVolume;
+use super::deleted_files::DeletedFiles;
+use super::populate::{PopulateLock, is_empty, open_folder, path_of};
+use super::source_conflicts::{ConflictRule, IgnoredPaths, Verdict, judge};
+use super::source_folder::{SourceEntry, SourceFolder, checksum};
+use super::source_manifest::{ABSENT, FOLDER, MANIFEST_PREFIX, Manifest, PlannedWrite, is_manifest};
 use crate::mounted_folder::{self, set_attributes};
 
-const MANIFEST_PREFIX: &str = ".bellows-source-";
 /// A file is written under this name in the volume's root, and then renamed.
 const UNFINISHED: &str = ".bellows-source.new";
 /// A container can replace the manifest. A real one of this size has about a million entries.
 const MAX_MANIFEST_BYTES: u64 = 256 << 20;
-const MAX_RULES_BYTES: u64 = 256 << 10;
-/// The content of a folder.
-pub(super) const FOLDER: &str = "folder";
+/// An extended attribute of the root with the id of the last source. Unlike the manifest, no container can delete it.
+const LAST_SOURCE: &str = "trusted.bellows.source";
+/// The content of a path that leads through a file or a link of a container.
+const BLOCKED: &str = "blocked";
 
-/// The folder whose files a volume gets.
-#[derive(Clone, Copy, Debug)]
-pub enum SourceFolder<'a> {
-    /// Folders come before their entries.
-    Entries(&'a [MountedEntry]),
-    /// `id` names the image's content, so that its files are read only once.
-    Image { root: &'a Path, id: &'a str, path: &'a Path },
-}
-
-pub(super) struct SourceEntry<'a> {
-    pub(super) path: PathBuf,
-    kind: SourceKind<'a>,
-    pub(super) mode: u32,
-    /// `None`: that of its folder in the volume.
-    owner: Option<(u32, u32)>,
-}
-
-enum SourceKind<'a> {
-    Folder,
-    Bytes(&'a [u8]),
-    File(PathBuf),
-    Link(PathBuf),
+/// A source, and how a volume gets it.
+pub struct SourceUpdate<'a> {
+    pub source: SourceFolder<'a>,
+    /// Apps with different sources can share a volume.
+    pub app: &'a str,
+    /// Patterns of the files that another copy of the source may lack.
+    pub gitignore: &'a [String],
+    pub rule: ConflictRule,
+    /// Gets an empty volume, and one that root has from an app that has started earlier. Root can write in any case.
+    pub owner: (u32, u32),
 }
 
 impl OpenVolume {
-    /// Writes what has changed in the source since the last call. An empty volume goes to `owner`.
+    /// Writes what has changed in the source since the last call.
     ///
-    /// So does a volume that root has from an app that has started earlier, because root can write in any case.
-    pub fn update_from(&self, source: SourceFolder<'_>, app: &str, owner: (u32, u32)) -> io::Result<()> {
+    /// Returns the paths of the conflicts that the rule leaves open. Nothing is written then.
+    pub fn update_from(&self, update: &SourceUpdate<'_>) -> io::Result<Vec<String>> {
+        let SourceUpdate { source, app, .. } = *update;
         let _lock = PopulateLock::acquire(&self.device.path);
         let name = self.manifest_name()?;
         let mut before = self.read_manifest(&name)?;
-        let mut manifest = before.clone();
         let id = source.id()?;
-        let last = manifest.sources.insert(app.to_owned(), id.clone());
-        if last.as_ref() == Some(&id) {
+        if before.sources.get(app) == Some(&id) {
+            return Ok(Vec::new());
+        }
+        let mut listing = source.list()?;
+        let ignored = IgnoredPaths::new(update.gitignore, &listing.entries)?;
+        let mut manifest = before.clone();
+        let mut writes = manifest.take_source(std::mem::take(&mut listing.entries), app, &id, &ignored)?;
+        // A container has deleted the manifest, and the source is the same.
+        if before.sources.is_empty() && self.attribute(LAST_SOURCE)? == Some(id.clone()) {
+            writes.clear();
+        }
+
+        let mut accepted = Vec::new();
+        let mut conflicts = Vec::new();
+        for write in writes {
+            let verdict = judge(&write, &self.found_at(&write.path, &before)?, &ignored, update.rule);
+            manifest.note(&write, verdict);
+            match verdict {
+                Verdict::Write => accepted.push(write),
+                Verdict::Conflict => conflicts.push(write.path),
+                Verdict::Leave | Verdict::LeaveToContainer => {}
+            }
+        }
+        if !conflicts.is_empty() {
+            conflicts.sort();
+            return Ok(conflicts);
+        }
+
+        self.set_owner(&before, app, listing.owner.unwrap_or(update.owner))?;
+        if !accepted.is_empty() {
+            before.announce(&accepted, app);
+            self.write_manifest(&name, &before)?;
+            self.perform(&accepted)?;
+        }
+        self.complete_update(&name, &manifest, &id).map(|()| Vec::new())
+    }
+
+    /// Returns the image with whose files the volume has started, unless a source has been written since.
+    pub fn image_before_first_source(&self) -> io::Result<Option<String>> {
+        if self.attribute(LAST_SOURCE)?.is_some() {
+            return Ok(None);
+        }
+        Ok(self.recorded_image()?.map(|(_, image)| image))
+    }
+
+    /// Makes a source the first one of the volume, without writing a file of it.
+    pub fn record_as_written(&self, source: SourceFolder<'_>, app: &str) -> io::Result<()> {
+        let _lock = PopulateLock::acquire(&self.device.path);
+        let name = self.manifest_name()?;
+        let mut manifest = self.read_manifest(&name)?;
+        if !manifest.sources.is_empty() {
             return Ok(());
         }
-        let folder;
-        let entries: Vec<_> = match source {
-            SourceFolder::Entries(entries) => entries.iter().map(SourceEntry::declared).collect(),
-            SourceFolder::Image { root, path, .. } => {
-                folder = image_folder(root, path)?;
-                folder.as_ref().map_or(Ok(Vec::new()), |folder| SourceEntry::all_in(&path_of(folder)))?
-            }
-        };
-        let owner = entries.iter().find(|entry| entry.is_top()).and_then(|top| top.owner).unwrap_or(owner);
-        let is_further_app = last.is_none() && !before.sources.is_empty();
+        let (mut listing, id) = (source.list()?, source.id()?);
+        manifest.take_source(std::mem::take(&mut listing.entries), app, &id, &IgnoredPaths::new(&[], &[])?)?;
+        self.complete_update(&name, &manifest, &id)
+    }
+
+    fn complete_update(&self, name: &OsStr, manifest: &Manifest, id: &str) -> io::Result<()> {
+        self.write_manifest(name, manifest)?;
+        Ok(rustix::fs::fsetxattr(&self.root, LAST_SOURCE, id.as_bytes(), XattrFlags::empty())?)
+    }
+
+    fn set_owner(&self, before: &Manifest, app: &str, owner: (u32, u32)) -> io::Result<()> {
+        let is_further_app = !before.sources.contains_key(app) && !before.sources.is_empty();
         if is_empty(&self.root)? {
             set_attributes(&self.root, owner, 0o755)?;
         } else if is_further_app && owner.0 != 0 && owner_of(&self.root)?.0 == 0 {
-            self.give_written_entries(&before, owner)?;
-        }
-
-        let mut ignored = IgnoredPaths::default();
-        for entry in entries.iter().filter(|entry| IgnoredPaths::has_rules(&entry.path)) {
-            ignored.add(&entry.path, &entry.text()?)?;
-        }
-        let entries = entries.into_iter().filter(|entry| !entry.is_top() && !is_manifest(entry.path.as_os_str()));
-        let writes = manifest.take_source(entries, app, &ignored)?;
-        // A volume that has taken over the files of a replica has those of its image, as that replica has left them.
-        let is_first = before.sources.is_empty();
-        let has_them = is_first && self.recorded_image()?.is_some_and(|(_, image)| image == id);
-        if !has_them && !writes.is_empty() {
-            self.keep_own_files(&writes, is_first, &mut manifest)?;
-            before.announce(&writes, app);
-            self.write_manifest(&name, &before)?;
-            self.perform(&writes)?;
-        }
-        self.write_manifest(&name, &manifest)
-    }
-
-    /// Marks the new entries that a container has created already, and that stay its own: copies, as after `bellows cp`,
-    /// and other versions of what git ignores. The first source may find copies of itself, as after `volume fill`.
-    fn keep_own_files(&self, writes: &[PlannedWrite<'_>], is_first: bool, manifest: &mut Manifest) -> io::Result<()> {
-        for PlannedWrite { path, content, is_ignored, .. } in writes.iter().filter(|write| write.old.is_new()) {
-            let Some((parent, _, name)) = self.parent_of(path)? else { continue };
-            let found = content_of(&parent, name)?;
-            let is_own = if found == *content { !is_first } else { *is_ignored && found != ABSENT };
-            if is_own {
-                manifest.entries.entry(path.clone()).and_modify(|entry| entry.is_of_container = true);
-            }
+            self.give_written_entries(before, owner)?;
         }
         Ok(())
     }
 
-    /// The deleted files give way if the source does not fit beside them.
+    /// As [`content_of`], or [`BLOCKED`]. A file of the source on the way does not block, because it is deleted first.
+    fn found_at(&self, path: &str, manifest: &Manifest) -> io::Result<String> {
+        if let Some((parent, _, name)) = self.parent_of(path)? {
+            return content_of(&parent, name);
+        }
+        let Some((above, _)) = path.rsplit_once('/') else { return Ok(ABSENT.to_owned()) };
+        let found = self.found_at(above, manifest)?;
+        let is_free = found == ABSENT || manifest.entries.get(above).is_some_and(|entry| entry.has(&found));
+        Ok(if is_free { ABSENT } else { BLOCKED }.to_owned())
+    }
+
+    /// The files that earlier updates have deleted give way if the source does not fit beside them.
     fn perform(&self, writes: &[PlannedWrite<'_>]) -> io::Result<()> {
         let deleted = DeletedFiles::new(&self.root);
-        deleted.expire(KEPT_FOR)?;
+        deleted.remove_expired()?;
         for write in writes {
             let attempt =
                 || write.entry.as_ref().map_or_else(|| self.delete(write, &deleted), |one| self.write(one, write));
             let done = attempt().or_else(|error| match error.kind() {
-                io::ErrorKind::StorageFull => deleted.expire(Duration::ZERO).and_then(|()| attempt()),
+                io::ErrorKind::StorageFull => deleted.remove_earlier().and_then(|()| attempt()),
                 _ => Err(error),
             });
             done.map_err(|error| explain(&write.path, &error))?;
@@ -193,31 +210,22 @@ impl OpenVolume {
     /// The files reach the disk first, so that the manifest never lists one that a crash has lost.
     fn write_manifest(&self, name: &OsStr, manifest: &Manifest) -> io::Result<()> {
         let text = serde_json::to_vec(manifest)?;
-        let entry = SourceEntry { path: name.into(), kind: SourceKind::Bytes(&text), mode: 0o644, owner: None };
+        let entry = SourceEntry::file(name.into(), &text);
         self.write_unfinished(&entry, &self.root).map_err(|error| explain(MANIFEST_PREFIX, &error))?;
         rustix::fs::syncfs(&self.root)?;
         Ok(rustix::fs::renameat(&self.root, UNFINISHED, &self.root, name)?)
     }
 
-    /// An existing entry is overwritten only if it has a known content.
-    fn write(
-        &self,
-        entry: &SourceEntry<'_>,
-        PlannedWrite { content, is_ignored, old, .. }: &PlannedWrite<'_>,
-    ) -> io::Result<()> {
+    /// Looks at the present entry again, because a running container may have changed it since it was judged.
+    fn write(&self, entry: &SourceEntry<'_>, PlannedWrite { content, old, .. }: &PlannedWrite<'_>) -> io::Result<()> {
         let names = mounted_folder::names(&entry.path)?;
         let Some((name, above)) = names.split_last() else { return Ok(()) };
         let parent = provide_folders(&self.root, above)?;
-        if matches!(entry.kind, SourceKind::Folder) {
+        if content == FOLDER {
             return provide_folder(&parent, name, entry.mode, entry.owner).map(drop);
         }
-        let found = content_of(&parent, name)?;
-        // A new mode alone is no reason to undo what a container did.
-        let is_of_container = *is_ignored && found != ABSENT && (old.content == ABSENT || old.is_of_container);
-        if !old.has(&found) && (old.content == *content || is_of_container) {
-            return Ok(());
-        }
         self.write_unfinished(entry, &parent)?;
+        let found = content_of(&parent, name)?;
         if found == FOLDER || !(old.has(&found) || found == *content) {
             set_aside(&parent, name)?;
         }
@@ -232,105 +240,24 @@ impl OpenVolume {
         };
         remove()?;
         let owner = entry.owner.map_or_else(|| owner_of(parent), Ok)?;
-        entry.create_unfinished(&self.root, owner).or_else(|error| remove().and(Err(error)))
+        entry.create(&self.root, UNFINISHED, owner).or_else(|error| remove().and(Err(error)))
     }
 
-    /// Leaves an entry that a container has changed.
+    /// Leaves a folder in which a container has files.
     fn delete(&self, PlannedWrite { path, old, .. }: &PlannedWrite<'_>, deleted: &DeletedFiles<'_>) -> io::Result<()> {
         let Some((parent, above, name)) = self.parent_of(path)? else { return Ok(()) };
-        let found = content_of(&parent, name)?;
-        if found == ABSENT || !old.has(&found) {
-            return Ok(());
-        }
-        // What a failed update has added was never in use.
-        if found != FOLDER && old.content != ABSENT {
-            return deleted.take(&parent, above, name);
-        }
-        let kind = if found == FOLDER { AtFlags::REMOVEDIR } else { AtFlags::empty() };
-        match rustix::fs::unlinkat(&parent, name, kind) {
+        let flags = match &*content_of(&parent, name)? {
+            ABSENT => return Ok(()),
+            FOLDER => AtFlags::REMOVEDIR,
+            found if !old.has(found) || old.is_of_container => return set_aside(&parent, name),
+            _ if old.content != ABSENT => return deleted.take(&parent, above, name),
+            // What a failed update has added was never in use.
+            _ => AtFlags::empty(),
+        };
+        match rustix::fs::unlinkat(&parent, name, flags) {
             Ok(()) | Err(Errno::NOTEMPTY) => Ok(()),
             Err(errno) => Err(errno.into()),
         }
-    }
-}
-
-impl SourceFolder<'_> {
-    fn id(self) -> io::Result<String> {
-        let entries = match self {
-            Self::Image { id, .. } => return Ok(id.to_owned()),
-            Self::Entries(entries) => entries.iter().map(SourceEntry::declared),
-        };
-        let describe = |entry: SourceEntry<'_>| Ok(format!("{:?} {} {}\n", entry.path, entry.mode, entry.content()?));
-        checksum(entries.map(describe).collect::<io::Result<String>>()?.as_bytes())
-    }
-}
-
-impl<'a> SourceEntry<'a> {
-    fn declared(entry: &'a MountedEntry) -> Self {
-        let (kind, mode) = match &entry.kind {
-            MountedEntryKind::Folder { mode } => (SourceKind::Folder, *mode),
-            MountedEntryKind::File { content, mode } => (SourceKind::Bytes(content), *mode),
-            MountedEntryKind::Link { target } => (SourceKind::Link(target.clone()), 0),
-        };
-        Self { path: entry.path.clone(), kind, mode, owner: None }
-    }
-
-    /// An image's files belong to root unless its author chose an owner, so only other owners are kept.
-    fn all_in(top: &Path) -> io::Result<Vec<Self>> {
-        let mut entries = Vec::new();
-        for (path, found) in [(PathBuf::from("."), fs::metadata(top)?)].into_iter().chain(tree_copy::list_tree(top)?) {
-            let kind = match found.file_type() {
-                kind if kind.is_dir() => SourceKind::Folder,
-                kind if kind.is_file() => SourceKind::File(top.join(&path)),
-                kind if kind.is_symlink() => SourceKind::Link(fs::read_link(top.join(&path))?),
-                _ => continue,
-            };
-            let owner = (found.uid() != 0).then(|| (found.uid(), found.gid()));
-            entries.push(Self { path, kind, mode: found.mode() & 0o777, owner });
-        }
-        Ok(entries)
-    }
-
-    fn is_top(&self) -> bool {
-        self.path == Path::new(".")
-    }
-
-    /// Returns the start of a file, and nothing for another entry.
-    fn text(&self) -> io::Result<String> {
-        let mut bytes = Vec::new();
-        match &self.kind {
-            SourceKind::Bytes(own) => bytes.extend_from_slice(own),
-            SourceKind::File(path) => drop(File::open(path)?.take(MAX_RULES_BYTES).read_to_end(&mut bytes)?),
-            SourceKind::Folder | SourceKind::Link(_) => {}
-        }
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
-    }
-
-    /// As [`content_of`].
-    pub(super) fn content(&self) -> io::Result<String> {
-        match &self.kind {
-            SourceKind::Folder => Ok(FOLDER.to_owned()),
-            SourceKind::Bytes(bytes) => checksum(*bytes),
-            SourceKind::File(path) => checksum(File::open(path)?),
-            SourceKind::Link(target) => Ok(format!("link {}", target.display())),
-        }
-    }
-
-    fn create_unfinished(&self, parent: &OwnedFd, owner: (u32, u32)) -> io::Result<()> {
-        let mut content: Box<dyn Read> = match &self.kind {
-            SourceKind::Folder => return Err(io::ErrorKind::IsADirectory.into()),
-            SourceKind::Bytes(bytes) => Box::new(*bytes),
-            SourceKind::File(path) => Box::new(File::open(path)?),
-            SourceKind::Link(target) => {
-                rustix::fs::symlinkat(target, parent, UNFINISHED)?;
-                let (user, group) = (Some(Uid::from_raw(owner.0)), Some(Gid::from_raw(owner.1)));
-                return Ok(rustix::fs::chownat(parent, UNFINISHED, user, group, AtFlags::SYMLINK_NOFOLLOW)?);
-            }
-        };
-        let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
-        let mut file = File::from(rustix::fs::openat(parent, UNFINISHED, flags, Mode::empty())?);
-        io::copy(&mut content, &mut file)?;
-        set_attributes(&file.into(), owner, self.mode)
     }
 }
 
@@ -359,10 +286,6 @@ fn set_aside(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(errno) => Err(errno.into()),
     }
-}
-
-fn is_manifest(name: &OsStr) -> bool {
-    name.as_bytes().starts_with(MANIFEST_PREFIX.as_bytes())
 }
 
 pub(super) fn random_word() -> String {
@@ -396,12 +319,6 @@ fn open_file(parent: &OwnedFd, name: &OsStr) -> io::Result<Option<File>> {
 fn owner_of(folder: &OwnedFd) -> io::Result<(u32, u32)> {
     let found = rustix::fs::fstat(folder)?;
     Ok((found.st_uid, found.st_gid))
-}
-
-pub(super) fn checksum(content: impl Read) -> io::Result<String> {
-    let mut sum = IoWrapper(Sha256::new());
-    io::copy(&mut BufReader::with_capacity(64 << 10, content), &mut sum)?;
-    Ok(hex::encode(sum.0.finalize()))
 }
 
 fn explain(path: &str, error: &io::Error) -> io::Error {

@@ -1,16 +1,19 @@
 //! The list of what a volume has got from its source, and the changes that another source needs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::io;
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::ignored_paths::IgnoredPaths;
-use super::source_files::{FOLDER, SourceEntry};
+use super::source_conflicts::{IgnoredPaths, Verdict};
+use super::source_folder::SourceEntry;
 
+pub(super) const MANIFEST_PREFIX: &str = ".bellows-source-";
 /// The content of a missing entry.
 pub(super) const ABSENT: &str = "absent";
+/// The content of a folder.
+pub(super) const FOLDER: &str = "folder";
 
 #[derive(Default, Clone, Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -22,38 +25,35 @@ pub(super) struct Manifest {
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct WrittenEntry {
-    /// A checksum, the target of a link, or the kind of the entry.
+    /// What the source had: a checksum, the target of a link, or the kind of the entry.
     pub content: String,
-    mode: u32,
+    pub mode: u32,
     /// The apps whose sources have had it. Apps with different sources can share a volume, so only these delete it.
-    apps: BTreeSet<String>,
-    /// A container had created it before a source brought it.
+    pub apps: BTreeSet<String>,
+    /// No update has written the file that the volume has there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_of_container: bool,
     /// The content that an unfinished update may have given it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    next: Option<String>,
+    pub next: Option<String>,
 }
 
-/// What an update does to one path.
+/// What the source has done to one path.
 pub(super) struct PlannedWrite<'a> {
     /// `None`: the entry is deleted.
     pub entry: Option<SourceEntry<'a>>,
     pub path: String,
     pub content: String,
-    /// Git ignores the path, so it is a product of some program. A file that a container has created there stays.
-    pub is_ignored: bool,
     /// What the manifest says of the path.
     pub old: WrittenEntry,
 }
 
-impl WrittenEntry {
-    /// Returns whether no update has begun to write it.
-    pub fn is_new(&self) -> bool {
-        self.content == ABSENT && self.next.is_none()
-    }
+pub(super) fn is_manifest(name: &OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(MANIFEST_PREFIX.as_bytes())
+}
 
-    /// Returns whether an update has left this content, and not a container.
+impl WrittenEntry {
+    /// Returns whether a source has had this content.
     pub fn has(&self, content: &str) -> bool {
         self.content == content || self.next.as_deref() == Some(content)
     }
@@ -63,10 +63,12 @@ impl Manifest {
     /// Records a source as written, and returns what that takes. Deletions come first, so that their space can be reused.
     pub fn take_source<'a>(
         &mut self,
-        entries: impl Iterator<Item = SourceEntry<'a>>,
+        entries: Vec<SourceEntry<'a>>,
         app: &str,
+        id: &str,
         ignored: &IgnoredPaths,
     ) -> io::Result<Vec<PlannedWrite<'a>>> {
+        let last = self.sources.insert(app.to_owned(), id.to_owned());
         let mut left = std::mem::take(&mut self.entries);
         let mut writes = Vec::new();
         for entry in entries {
@@ -76,28 +78,33 @@ impl Manifest {
             old.apps.insert(app.to_owned());
             let new = WrittenEntry { content: entry.content()?, mode: entry.mode, next: None, ..old.clone() };
             if (&old.content, old.mode, &old.next) != (&new.content, new.mode, &None) {
-                let is_ignored = ignored.has(&entry.path, false);
-                writes.push(PlannedWrite {
-                    entry: Some(entry),
-                    path: path.clone(),
-                    content: new.content.clone(),
-                    is_ignored,
-                    old,
-                });
+                writes.push(PlannedWrite { entry: Some(entry), path: path.clone(), content: new.content.clone(), old });
             }
             self.entries.insert(path, new);
         }
 
+        // An app that has had the same source may have written an entry for both.
+        let has_had_same_source =
+            |other: &String| other == app || (last.is_some() && self.sources.get(other) == last.as_ref());
         let is_deleted = |path: &String, old: &mut WrittenEntry| {
-            let stays = old.is_of_container || ignored.has(Path::new(path), old.content == FOLDER);
-            old.apps.contains(app) && (old.content == ABSENT || !stays)
+            let stays = old.content != ABSENT && ignored.is_product(path, old.content == FOLDER);
+            !stays && old.apps.iter().any(has_had_same_source)
         };
-        let delete =
-            |(path, old)| PlannedWrite { entry: None, path, content: ABSENT.to_owned(), is_ignored: false, old };
+        let delete = |(path, old)| PlannedWrite { entry: None, path, content: ABSENT.to_owned(), old };
         let deletions: Vec<_> = left.extract_if(.., is_deleted).map(delete).collect();
         self.entries.append(&mut left);
         // In this order, a folder is deleted after its entries.
         Ok(deletions.into_iter().rev().chain(writes).collect())
+    }
+
+    /// Records whose file the volume has after a write with this verdict.
+    pub fn note(&mut self, write: &PlannedWrite<'_>, verdict: Verdict) {
+        let Some(entry) = self.entries.get_mut(&write.path) else { return };
+        match verdict {
+            Verdict::Write => entry.is_of_container = false,
+            Verdict::LeaveToContainer => entry.is_of_container = true,
+            Verdict::Leave | Verdict::Conflict => {}
+        }
     }
 
     pub fn announce(&mut self, writes: &[PlannedWrite<'_>], app: &str) {

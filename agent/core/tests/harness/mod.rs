@@ -209,6 +209,7 @@ impl Harness {
                 digest,
                 predecessor: None,
                 measured_memory: Default::default(),
+                is_untried: false,
             },
         )
     }

@@ -187,6 +187,7 @@ fn order(word: &str) -> Order {
             revision: RevisionNumber(1),
             digest: digest(parts[3]),
             measured_memory,
+            is_untried: false,
             predecessor: (parts[1] == "replace")
                 .then(|| Box::new(DockerState { ports: vec![80], health: Some(DockerHealth::Healthy) })),
         },

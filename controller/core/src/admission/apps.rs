@@ -66,10 +66,7 @@ pub(super) fn apply(
         };
         let plain = super::migrate::as_before_the_upgrade(&ctx.view, &app).filter(replaces_nothing);
         let mut app = plain.unwrap_or(app);
-        let checked = super::folder_volumes::check_first_sources(ctx.view.model, &app.spec, &extras.filled_volumes);
-        checked
-            .and(check_packed_files(ctx, &app.spec, &extras.builds))
-            .map_err(|refusal| refusal.of_app(&app.spec, count))?;
+        check_packed_files(ctx, &app.spec, &extras.builds).map_err(|refusal| refusal.of_app(&app.spec, count))?;
         let (kept, first) = complete(ctx, &mut app, &secrets).map_err(|refusal| refusal.of_app(&app.spec, count))?;
         kept_files.extend(kept);
         notices.push(first);
@@ -116,6 +113,7 @@ pub(super) fn revise(
         )));
     }
     let folders = folders.get(&spec.template.main.image_digest).filter(|_| ctx.view.model.group.stores_new_data());
+    super::folder_volumes::keep_in_rollback(current, &mut spec);
     let kept = super::image_volumes::keep_in_rollback(&ctx.view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
     replace_despite_kept_files(&mut spec, kept.as_ref());
     super::migrate::keep_layer(&mut spec, Some(app));
@@ -174,8 +172,10 @@ fn complete(
     image_defaults::follow_docker(spec, &app.image);
     super::migrate::keep_layer(spec, ctx.view.model.app_named(spec));
     super::upgrade::check_fields(ctx.view.model, spec)?;
-    let notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
+    let mut notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
+    notices.extend(projects::check_layer(ctx.view.model, spec)?);
     *spec = with_defaults(&ctx.view, std::mem::take(spec), app.default_memory);
+    super::folder_volumes::keep_conflict_choices(ctx.view.model, spec);
     replace_despite_kept_files(spec, kept.as_ref());
     check_fields(spec)?;
     replica_counts::check_shared_volume(spec)?;

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 
 use bellows_types::AppSpec;
 use bellows_types::app::files::is_placeholder;
-use bellows_types::app::mounts::{FileMount, Mounts, OnNewImage, VolumeMount, is_within};
-use bellows_types::app::names::{dashed, shortened};
+use bellows_types::app::mounts::{FileMount, Mounts, OnConflict, OnNewImage, VolumeMount, is_within};
+use bellows_types::app::names::{dashed, is_volume_of_folder, shortened};
 
 use super::image_volumes::{describe_hiding, is_for_image, node_flag, node_of_oldest_replica};
+use super::migrate::was_built_in;
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::{key_in_command, volume_keys};
@@ -41,8 +42,15 @@ pub(super) fn written_in_layer(
     running: &AppSpec,
     spec: &AppSpec,
 ) -> Result<Vec<String>, Refusal> {
+    let is_of_image =
+        |mount: &VolumeMount| mount.on_new_image == OnNewImage::Update || was_built_in(running, spec, &mount.path);
+    // Version 0.4 has also left a large part of the build context to the image.
+    let is_large = |mount: &VolumeMount| {
+        !mount.shared
+            && spec.template.main.mounts.files.iter().any(|file| file.path == mount.path && file.packed.is_some())
+    };
     let is_written = |(key, mount): &(String, &VolumeMount)| {
-        (mount.on_new_image == OnNewImage::Update && !mount.read_only && !view.model.volumes.contains_key(key))
+        ((is_of_image(mount) || is_large(mount)) && !mount.read_only && !view.model.volumes.contains_key(key))
             && (running.layer_spec().is_some() && !running.declares_folder(&mount.path))
     };
     let mut paths = Vec::new();
@@ -68,38 +76,37 @@ pub(super) fn written_in_layer(
     Ok(paths)
 }
 
-impl Model {
-    /// Returns the volumes that apps have used without a source so far, and into which this spec would write files.
-    pub fn volumes_with_first_source<'s>(&self, spec: &'s AppSpec) -> Vec<(String, &'s VolumeMount)> {
-        let follows = |spec: &AppSpec, name: &String| {
-            let mounts = &spec.template.main.mounts;
-            let has_files =
-                |volume: &VolumeMount| !mounts.files.iter().any(|file| file.path == volume.path && is_empty(file));
-            mounts.volumes.iter().any(|volume| volume.name == *name && mounts.has_source(volume) && has_files(volume))
-        };
-        let is_first = |(key, mount): &(String, &VolumeMount)| {
-            follows(spec, &mount.name)
-                && self.volumes.get(key).is_some_and(|record| record.is_created())
-                && self.volume_users(key).flat_map(App::history).all(|old| !follows(&old.spec, &mount.name))
-                && self.volume_users(key).next().is_some()
-        };
-        volume_keys(spec).zip(spec.volumes()).filter(is_first).collect()
+/// Keeps `on_conflict` from starting a rollout by itself, because one `apply` sets it for all volumes and the next for none.
+///
+/// A choice for a revision that has not worked yet does count.
+pub(super) fn keep_conflict_choices(model: &Model, spec: &mut AppSpec) {
+    let Some(app) = model.app_named(spec).filter(|_| spec.template.main.mounts.has_any_source()) else { return };
+    let has_choice = spec.volumes().iter().any(|mount| mount.on_conflict != OnConflict::Stop);
+    if has_choice && app.has_untried_source(app.current.number) {
+        return;
+    }
+    let mut unchanged = spec.clone();
+    for (mount, before) in unchanged.template.main.mounts.volumes.iter_mut().zip(app.current.spec.volumes()) {
+        mount.on_conflict = before.on_conflict;
+    }
+    if unchanged.runs_same(&app.current.spec) {
+        *spec = unchanged;
     }
 }
 
-/// Refuses files for a volume that only its service has filled. They are usually what a local run has left in the folder.
-pub(super) fn check_first_sources(model: &Model, spec: &AppSpec, filled: &BTreeSet<String>) -> Result<(), Refusal> {
-    let first = if filled.is_empty() { Vec::new() } else { model.volumes_with_first_source(spec) };
-    let Some((_, VolumeMount { name, path, .. })) = first.into_iter().find(|(key, _)| filled.contains(key)) else {
-        return Ok(());
-    };
-    Err(Refusal::Conflict(format!(
-        "volume {name} has what the service has written to {path}, and local files would now overwrite that.\n  \
-         if they are from a local run: move them away, or mount a volume with `name: {name}` instead of the folder\n  \
-         to add single files: run `bellows cp FILE {}:{path}/`\n  \
-         to have the folder written into the volume from now on: first apply the project once without this mount",
-        spec.name,
-    )))
+/// Gives a revision that had only a copy of a folder the volume that has that folder now, with the service's files.
+pub(super) fn keep_in_rollback(current: &AppSpec, spec: &mut AppSpec) {
+    let own = &current.template.main.mounts;
+    for mount in own.volumes.iter().filter(|mount| is_for_folder(current, mount) && own.has_source(mount)) {
+        let mounts = &spec.template.main.mounts;
+        let has_copy = mounts.files.iter().any(|file| file.path == mount.path && file.entries.is_some());
+        let is_free = mounts.volumes.iter().all(|other| other.path != mount.path && other.name != mount.name);
+        if is_free && spec.most_replicas() <= 1 && (has_copy || was_built_in(spec, current, &mount.path)) {
+            let size = current.volume_size(&mount.name);
+            spec.add_volume(VolumeMount { on_conflict: OnConflict::Stop, ..mount.clone() }, size);
+            spec.release.recreates |= current.release.recreates;
+        }
+    }
 }
 
 fn is_empty(file: &FileMount) -> bool {
@@ -111,16 +118,19 @@ fn is_empty(file: &FileMount) -> bool {
 pub(super) fn drop_unneeded_sources(model: &Model, spec: &mut AppSpec) {
     let before = model.app_named(spec).map(|app| &app.current.spec.template.main.mounts.files);
     let Mounts { files, volumes, .. } = &mut spec.template.main.mounts;
-    files.retain(|file| {
-        let is_source = volumes.iter().any(|volume| volume.path == file.path);
-        !is_empty(file) || !is_source || before.into_iter().flatten().any(|old| old.path == file.path)
-    });
+    for volume in volumes {
+        let is_unneeded = |file: &mut FileMount| {
+            file.path == volume.path && is_empty(file) && before.into_iter().flatten().all(|old| old.path != file.path)
+        };
+        if files.extract_if(.., is_unneeded).count() > 0 {
+            volume.gitignore.clear();
+            volume.on_conflict = OnConflict::Stop;
+        }
+    }
 }
 
-/// The name of the project's own folder has no further word, and so only one dash.
 fn is_for_folder(spec: &AppSpec, mount: &VolumeMount) -> bool {
-    let rest = spec.template.project.as_ref().and_then(|project| mount.name.strip_prefix(&dashed(project)));
-    rest.is_some_and(|rest| rest == "-dir" || rest.starts_with("--dir-"))
+    spec.template.project.as_ref().is_some_and(|project| is_volume_of_folder(project, &mount.name))
 }
 
 /// Returns whether `inner` has the folder that `outer` shows at the same path under Docker.

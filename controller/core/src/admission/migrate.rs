@@ -118,15 +118,22 @@ pub(super) fn keep_layer(spec: &mut AppSpec, app: Option<&App>) {
     let new = &spec.template.main;
     let has_same_image = |earlier: &&AppSpec| {
         let old = &earlier.template.main;
-        let was_built_in = |file: &FileMount| old.mounts.files.iter().all(|copy| copy.path != file.path);
         (&old.image, &old.image_digest) == (&new.image, &new.image_digest)
-            || old.image.starts_with(BUILT_PREFIX)
-                && !new.image.starts_with(BUILT_PREFIX)
-                && new.mounts.files.iter().any(was_built_in)
+            || new.mounts.files.iter().any(|file| was_built_in(earlier, spec, &file.path))
     };
     let running = app.filter(|_| spec.layer_spec().is_some()).into_iter().flat_map(App::active_specs);
     let earlier = running.filter(|earlier| earlier.layer_spec().is_some()).find(has_same_image);
     spec.take_layer_image_of(earlier);
+}
+
+/// Returns whether version 0.4 has built the files that `spec` mounts at `path` onto the image of `earlier`.
+pub(super) fn was_built_in(earlier: &AppSpec, spec: &AppSpec, path: &str) -> bool {
+    let (old, new) = (&earlier.template.main, &spec.template.main);
+    let is_at_path = |file: &FileMount| file.path == path;
+    old.image.starts_with(BUILT_PREFIX)
+        && !new.image.starts_with(BUILT_PREFIX)
+        && new.mounts.files.iter().any(is_at_path)
+        && !old.mounts.files.iter().any(is_at_path)
 }
 
 fn completed(view: &ClusterView<'_>, stored: &AppSpec, folders: &[String], is_single: bool) -> AppSpec {

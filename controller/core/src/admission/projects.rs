@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_types::app::Scale;
 use bellows_types::app::mounts::VolumeMount;
 use bellows_types::reason::count;
 use bellows_types::{AppId, AppSpec, Bytes, NodeId};
@@ -11,7 +12,7 @@ use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::key_in_command;
 use crate::model::volumes::volume_keys;
-use crate::model::{object_key, split_key};
+use crate::model::{Model, object_key, split_key, with_tenant_flag};
 
 const MAX_LISTED_VOLUMES: usize = 20;
 
@@ -42,6 +43,30 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
         };
         problem.or_else(misspelled).map_or(Ok(()), |problem| Err(Refusal::Conflict(problem).of_app(spec, specs.len())))
     })
+}
+
+/// Refuses to drop the files outside a service's volumes only because its file has got `x-bellows`, which Docker ignores.
+///
+/// Several replicas cannot share those files, so a file that allows them gets a notice.
+pub(super) fn check_layer(model: &Model, spec: &AppSpec) -> Result<Option<String>, Refusal> {
+    let Some(before) = model.app_named(spec).map(|app| &app.current.spec) else { return Ok(None) };
+    let (old, new) = (&before.template.main, &spec.template.main);
+    let is_same_program = old.image_digest == new.image_digest && old.command == new.command && old.args == new.args;
+    let leaves_docker = spec.template.like_docker.is_none() && spec.job().is_none() && before.layer_spec().is_some();
+    if !leaves_docker || !is_same_program || old.env != new.env {
+        return Ok(None);
+    }
+    if spec.most_replicas() > 1 || matches!(spec.scale, Scale::Auto(_)) {
+        return Ok(Some(
+            "its replicas start with the image's files from now on, and keep only their volumes".to_owned(),
+        ));
+    }
+    Err(Refusal::Conflict(format!(
+        "the service would no longer follow Docker, and would lose what it has written outside its volumes.\n  \
+         to keep those files: add `like_docker: {{}}` under `x-bellows`\n  \
+         to start with the image's files: run `bellows rm {}`, which keeps the volumes, and apply the file",
+        with_tenant_flag(&spec.tenant, &spec.name),
+    )))
 }
 
 /// Names that differ only in their dashes are easily mixed up, as when a volume is filled before the first start.

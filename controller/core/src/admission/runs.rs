@@ -1,9 +1,11 @@
 //! Admits the runs that operators start and stop.
 
+use bellows_types::app::mounts::{FileMount, Mounts, VolumeMount};
 use bellows_types::app::{RunOptions, Scale};
 use bellows_types::{AppId, AppSpec, ExitStatus};
 
 use super::apps::check_permitted;
+use super::image_volumes::is_for_image;
 use super::{AdmissionContext, AdmittedAction, AdmittedRequest};
 use crate::model::checks::check_fields;
 use crate::model::command::{Change, Outcome, Refusal};
@@ -74,26 +76,36 @@ fn apply_options(spec: &mut AppSpec, request: &RunRequest) {
 /// A volume for one writer belongs to the app's replica, unless the app is scaled to zero. Returns a notice for each one left out.
 ///
 /// A run with a program of its own starts no second server. It shares the volumes that follow a folder, and those
-/// that `docker compose run` would mount.
+/// that a project declares, as `docker compose run` does. Any other declared volume becomes an empty, read-only folder,
+/// so that writes fail instead of vanishing.
 fn leave_out_used_volumes(app: &App, spec: &mut AppSpec, may_share: bool) -> Vec<String> {
-    let is_wanted = app.wanted > 0 || matches!(app.current.spec.scale, Scale::Auto(_));
-    let may_have_replica = is_wanted && !app.runs.stays_stopped();
-    for volume in &mut spec.template.main.mounts.volumes {
-        let own = &app.current.spec;
-        let is_of_compose = own.template.like_docker.is_some() && !super::image_volumes::is_for_image(own, volume);
-        volume.shared |=
-            may_have_replica && may_share && (is_of_compose || own.template.main.mounts.has_source(volume));
+    let own = &app.current.spec;
+    let is_wanted = app.wanted > 0 || matches!(own.scale, Scale::Auto(_));
+    if !is_wanted || app.runs.stays_stopped() {
+        return Vec::new();
     }
-    let left_out = spec.template.main.mounts.volumes.extract_if(.., |volume| may_have_replica && !volume.shared);
-    left_out
-        .map(|volume| {
-            spec.volume_sizes.remove(&volume.name);
-            format!(
-                "volume {} has one writer and is not mounted, so {} does not have its data and keeps no writes; use `bellows exec` for that",
-                volume.name, volume.path
-            )
-        })
-        .collect()
+    let Mounts { volumes, files, .. } = &mut spec.template.main.mounts;
+    for volume in volumes.iter_mut().filter(|volume| may_share && !is_for_image(own, volume)) {
+        volume.shared |= own.template.project.is_some() || own.template.main.mounts.has_source(volume);
+    }
+
+    let mut notices = Vec::new();
+    for volume in volumes.extract_if(.., |volume| !volume.shared) {
+        let VolumeMount { name, path, .. } = &volume;
+        spec.volume_sizes.remove(name);
+        if !is_for_image(own, &volume) && files.iter().all(|file| file.path != *path) {
+            files.push(FileMount {
+                path: path.clone(),
+                entries: Some(Vec::new()),
+                mode: 0o555,
+                ..FileMount::default()
+            });
+        }
+        notices.push(format!(
+            "volume {name} has one writer and is not mounted, so {path} does not have its data and keeps no writes; use `bellows exec` for that"
+        ));
+    }
+    notices
 }
 
 /// Stopping a run that has ended changes nothing.

@@ -3,7 +3,7 @@
 //! Until then, the log must have nothing that the previous release cannot read.
 
 use bellows_types::AppSpec;
-use bellows_types::app::mounts::OnNewImage;
+use bellows_types::app::mounts::{OnConflict, OnNewImage, VolumeMount};
 
 use super::AdmittedAction;
 use crate::context::ClusterView;
@@ -35,8 +35,12 @@ pub fn require_latest(model: &Model, what: &str) -> Result<(), Refusal> {
 
 pub(super) fn check_fields(model: &Model, spec: &AppSpec) -> Result<(), Refusal> {
     let mounts = &spec.template.main.mounts;
-    let has_source =
-        mounts.volumes.iter().any(|volume| mounts.has_source(volume) || volume.on_new_image != OnNewImage::Keep);
+    let has_rules = |volume: &VolumeMount| {
+        volume.on_new_image != OnNewImage::Keep
+            || volume.on_conflict != OnConflict::Stop
+            || !volume.gitignore.is_empty()
+    };
+    let has_source = mounts.has_any_source() || mounts.volumes.iter().any(has_rules);
     let new = [
         (!spec.disposable.is_empty(), "`disposable`"),
         (has_source, "a volume that follows a folder or an image"),

@@ -137,8 +137,26 @@ impl App {
 
     /// Returns whether `next` only restarts a service that works and has a stored layer. Two replicas cannot share
     /// that layer, so such a revision counts as proven and gets no test replica.
+    ///
+    /// Other files for a volume can stop the rollout. An app that has no test replica anyway keeps its fallback for that.
     pub(super) fn restarts_in_layer(&self, next: &AppSpec) -> bool {
-        self.wanted <= 1 && self.last_good.as_ref().is_some_and(|good| good.spec.has_layer_of(next))
+        let mounts = &next.template.main.mounts;
+        let may_stop = mounts.has_any_source() && (mounts.has_one_writer() || next.release.recreates);
+        let is_restart =
+            |good: &Revision| good.spec.has_layer_of(next) && (!may_stop || good.spec.template.main.mounts == *mounts);
+        self.wanted <= 1 && self.last_good.as_ref().is_some_and(is_restart)
+    }
+
+    /// Returns whether a volume follows a source in this revision, and the revision has never worked.
+    ///
+    /// Only then may a conflict with the app's own files fail a launch: the last good revision returns, or there is none.
+    pub fn has_untried_source(&self, number: RevisionNumber) -> bool {
+        let current = &self.current;
+        let has_worked = |old: &&Revision| old.proven && old.spec.runs_same(&current.spec);
+        current.spec.template.main.mounts.has_any_source()
+            && current.runs_like(number)
+            && (self.last_good.is_none() || self.fallback().is_some())
+            && !self.history().iter().any(has_worked)
     }
 
     /// Takes over what is known of an earlier revision that runs the same program.

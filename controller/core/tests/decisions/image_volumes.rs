@@ -74,7 +74,7 @@ fn deploy(cluster: &mut TestCluster, request: Request) {
 }
 
 /// Answers the only call as an agent would. Returns its node and the folder that it names.
-fn create_volume(cluster: &mut TestCluster) -> (NodeId, Option<StoppedFolder>) {
+pub fn create_volume(cluster: &mut TestCluster) -> (NodeId, Option<StoppedFolder>) {
     assert_eq!(cluster.tasks.len(), 1, "{:?}", cluster.tasks);
     let Some((id, Task::Volume { node, label, files_of, .. })) = cluster.tasks.pop_first() else { panic!("no call") };
     let agent = cluster.agents.get_mut(&node).expect("it joined");

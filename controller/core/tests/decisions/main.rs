@@ -15,6 +15,7 @@ mod disk_quotas;
 mod errors;
 mod fallback;
 mod first_replica;
+mod folder_volumes;
 mod full_releases;
 mod heartbeats;
 mod idempotency;

@@ -6,8 +6,8 @@ use std::time::Instant;
 use bellows_appfile::DeclaredApp;
 use bellows_proto::operator::{AppChanged, AppToApply, ApplyAppsRequest, ListNodesRequest};
 use bellows_proto::operator::{ApplyAppsResponse, ImageToBuild, ListPoolsRequest, Node, PrunedApp};
-use bellows_proto::types::{AppSpec, app_spec};
-use clap::Args;
+use bellows_proto::types::{AppSpec, Mounts, OnConflict, OnNewImage, VolumeMount, app_spec};
+use clap::{Args, ValueEnum};
 
 use super::apply_project;
 use crate::appfile::{self, ComposeFlags, ProjectExtras};
@@ -69,9 +69,34 @@ pub struct ApplyArgs {
     #[arg(long)]
     prune: bool,
 
+    /// If a mounted folder changes a file that its service has written too: which version to use. Without it, the rollout stops
+    #[arg(long, value_name = "CHOICE")]
+    on_conflict: Option<ConflictChoice>,
+
     /// Fail if the app is at another generation (0: if it exists). Only for a single app
     #[arg(long, value_name = "GENERATION")]
     expect: Option<u64>,
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+enum ConflictChoice {
+    /// Keep the version in the volume
+    Keep,
+    /// Take the folder's version, and keep the service's under another name
+    Replace,
+}
+
+impl ConflictChoice {
+    fn set_in(self, Mounts { volumes, files, .. }: &mut Mounts) {
+        let has_source = |volume: &&mut VolumeMount| {
+            volume.on_new_image() == OnNewImage::Update || files.iter().any(|file| file.path == volume.path)
+        };
+        let choice = match self {
+            Self::Keep => OnConflict::Keep,
+            Self::Replace => OnConflict::Replace,
+        };
+        volumes.iter_mut().filter(has_source).for_each(|volume| volume.set_on_conflict(choice));
+    }
 }
 
 impl ApplyArgs {
@@ -124,6 +149,7 @@ pub async fn diff(DiffArgs { files, compose, exit_code, prune }: DiffArgs, globa
         pull: false,
         builds: BuildFlags::default(),
         prune,
+        on_conflict: None,
         expect: None,
     };
     let (apps, extras) = read(&arguments, globals)?;
@@ -166,10 +192,13 @@ async fn check_nodes(connection: &mut Connection, specs: &[AppSpec]) -> Result<(
 }
 
 fn read(arguments: &ApplyArgs, globals: &Globals) -> Result<(Vec<DeclaredApp>, ProjectExtras), Failure> {
-    let (apps, extras) = appfile::load_all(&arguments.files, &arguments.compose, globals)?;
+    let (mut apps, extras) = appfile::load_all(&arguments.files, &arguments.compose, globals)?;
     if arguments.expect.is_some() && apps.len() != 1 {
         return Err(Failure::usage(format!("--expect works with one app, but the files have {}", apps.len()))
             .hint("put the app into a file of its own"));
+    }
+    if let Some(choice) = arguments.on_conflict {
+        apps.iter_mut().flat_map(|app| &mut app.spec.mounts).for_each(|mounts| choice.set_in(mounts));
     }
     Ok((apps, extras))
 }

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use bellows_types::app::files::is_placeholder;
 use bellows_types::app::names::dashed;
 use bellows_types::shell::shell_word;
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use super::dockerfile::{context_folder, is_copied_to};
 use super::draft::{AppDraft, overlapping, paths_within};
+use super::ignore_files;
 use super::mounts::container_path;
 use super::tree::{ComposeResult, Tree};
 use super::values::{boolean, is_set};
-use crate::file_sources::{FileSource, MAX_BYTES, content_bytes};
+use crate::collections::MAX_ITEMS;
 
 const IN_IMAGE: &str =
     "the built image's files are used, and what a replica writes there is lost when the replica stops";
@@ -27,10 +27,7 @@ const FILE_ENDINGS: &str =
 
 pub enum BindTranslation {
     LeftOut(&'static str),
-    Copy {
-        /// What it adds to the app. A large copy is packed, and adds nothing.
-        bytes: usize,
-    },
+    Copy,
     NodeFolder,
     Volume {
         /// As if the top-level `volumes` declared it.
@@ -43,10 +40,8 @@ pub enum BindTranslation {
 pub enum VolumeFiles {
     /// The source is missing, or is an empty folder for data.
     None,
-    /// The source is empty. If it had files, the volume loses them.
-    Emptied,
-    /// As `files` of the app.
-    Copy { bytes: usize },
+    /// As `files` of the app. If the source is empty now, the volume loses the files that it had.
+    Copy,
     /// The built image has them.
     InImage,
 }
@@ -77,8 +72,7 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         return new_volume(draft, mount, source, target);
     }
     let working_folder = &draft.project.options.working_folder;
-    let context = context_folder(&draft.app, working_folder);
-    let is_in_image = || is_copied_to(&draft.app, working_folder, source, target);
+    let is_context = context_folder(&draft.app, working_folder).as_deref() == Some(source);
     let is_writable = !is_set(mount, "read_only")?;
     let key = volume_key(draft, mount, source)?;
     let is_kept = source.is_dir() && is_kept_in_volume(draft, source, &key);
@@ -88,15 +82,9 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         if is_kept && is_used { BindTranslation::Volume { key: key.clone(), files } } else { other }
     };
     // Such a mount only saves a build during development.
-    if context.as_deref() == Some(source) && is_in_image() {
-        let ignored = docker_ignore(draft, source)?;
-        let mut built_in =
-            database_files(source).filter(|file| !ignored.matched_path_or_any_parents(file, false).is_ignore());
-        if let Some(file) = built_in.next().filter(|_| is_writable) {
-            let file = draft.project.shown(&file);
-            return mount.refuse(format!(
-                "{file} is a database, and each build would bring it to the service; delete it, or list it in .dockerignore"
-            ));
+    if is_context && is_copied_to(&draft.app, working_folder, source, target) {
+        if is_writable {
+            refuse_built_database(draft, mount, source)?;
         }
         return Ok(volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE)));
     }
@@ -111,17 +99,40 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
             "{shown} has data, which a later `apply` could overwrite; add `:ro` for a copy, or {fill}"
         ));
     }
-    let copy = FileSource { source: source.to_owned(), target: target.to_owned(), ..FileSource::default() }.read();
-    let copy = copy.or_else(|error| mount.refuse(format!("cannot read {shown}: {error}")))?;
-    let fits = copy.packed.is_empty() && draft.copied_bytes + content_bytes(&copy) <= MAX_BYTES;
-    if let Some(context) = context.filter(|context| !fits && source.starts_with(context))
-        && is_in_image()
-        && !docker_ignore(draft, &context)?.matched_path_or_any_parents(source, source.is_dir()).is_ignore()
-    {
-        return Ok(volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE)));
-    }
-    let bytes = if fits { content_bytes(&copy) } else { 0 };
-    Ok(volume_or(VolumeFiles::Copy { bytes }, BindTranslation::Copy { bytes }))
+    Ok(volume_or(VolumeFiles::Copy, BindTranslation::Copy))
+}
+
+fn refuse_built_database(draft: &AppDraft<'_>, mount: &Tree, context: &Path) -> ComposeResult {
+    let patterns =
+        ignore_files::of_docker(context).or_else(|error| refuse_unreadable(draft, mount, context, &error))?;
+    let ignored = ignore_files::matcher(context, &patterns);
+    let built_in = database_files(context).find(|file| !ignored.matched_path_or_any_parents(file, false).is_ignore());
+    let Some(file) = built_in.map(|file| draft.project.shown(&file)) else { return Ok(()) };
+    mount.refuse(format!(
+        "{file} is a database, and each build would bring it to the service; list it in .dockerignore. If the service \
+         needs its data, then copy it there with `bellows cp`"
+    ))
+}
+
+/// Returns the patterns of the files that another checkout, or a build, may lack although they were not deleted.
+pub fn ignored_files(
+    draft: &AppDraft<'_>,
+    mount: &Tree,
+    source: &Path,
+    files: &VolumeFiles,
+) -> ComposeResult<Vec<String>> {
+    let read = || {
+        let of_build =
+            if matches!(files, VolumeFiles::InImage) { ignore_files::of_docker(source)? } else { Vec::new() };
+        Ok([of_build, ignore_files::of_git(source)?].concat())
+    };
+    let patterns = read().or_else(|error| refuse_unreadable(draft, mount, source, &error))?;
+    // Too many patterns make every deletion a conflict, which loses nothing.
+    Ok(if patterns.len() > MAX_ITEMS { vec![ignore_files::ALL.to_owned()] } else { patterns })
+}
+
+fn refuse_unreadable<T>(draft: &AppDraft<'_>, mount: &Tree, source: &Path, error: &std::io::Error) -> ComposeResult<T> {
+    mount.refuse(format!("cannot read the .gitignore or .dockerignore of {}: {error}", draft.project.shown(source)))
 }
 
 /// Services also get the volume if they only read, so that they see what another one writes.
@@ -167,22 +178,6 @@ fn fill_advice(draft: &AppDraft<'_>, source: &Path, key: &str) -> String {
         "mount a named volume {key}. If `bellows volume ls` shows {volume}, that has the service's data; otherwise \
          first run `bellows volume fill {volume} {folder}`"
     )
-}
-
-/// Its patterns differ from git's only in that each starts at the context.
-fn docker_ignore(draft: &AppDraft<'_>, context: &Path) -> ComposeResult<Gitignore> {
-    let file = context.join(".dockerignore");
-    let text = if file.exists() { super::load::read_text(&file, draft.service)? } else { String::new() };
-    let mut patterns = GitignoreBuilder::new(context);
-    let added =
-        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).try_for_each(|line| {
-            let (negation, pattern) = line.strip_prefix('!').map_or(("", line), |pattern| ("!", pattern));
-            patterns
-                .add_line(None, &format!("{negation}/{}", pattern.trim_start_matches("./").trim_matches('/')))
-                .map(drop)
-        });
-    let built = added.and_then(|()| patterns.build());
-    built.or_else(|error| draft.service.refuse(format!("{}: {error}; correct it", draft.project.shown(&file))))
 }
 
 /// Returns a folder within or around `source` that is a volume of another service only.
@@ -251,7 +246,7 @@ pub fn bind_sources(service: &Tree) -> impl Iterator<Item = PathBuf> {
     binds(service).map(|(source, _)| source)
 }
 
-fn is_missing_or_empty(source: &Path) -> bool {
+pub fn is_missing_or_empty(source: &Path) -> bool {
     let is_placeholder = |entry: std::fs::DirEntry| {
         entry.file_name().to_str().is_some_and(is_placeholder) || crate::file_sources::is_macos_metadata(&entry.path())
     };
@@ -286,7 +281,7 @@ fn new_volume(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         && !is_data(source, target)
         && is_single(draft.service)
         && is_kept_in_volume(draft, source, &key);
-    Ok(BindTranslation::Volume { key, files: if follows { VolumeFiles::Emptied } else { VolumeFiles::None } })
+    Ok(BindTranslation::Volume { key, files: if follows { VolumeFiles::Copy } else { VolumeFiles::None } })
 }
 
 /// The name must not depend on where the project is checked out.

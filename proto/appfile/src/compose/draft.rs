@@ -45,8 +45,6 @@ pub struct AppDraft<'a> {
     pub service: &'a Tree,
     /// The document of the app file.
     pub app: Tree,
-    /// The size of the bind mounts that were copied into the app.
-    pub copied_bytes: usize,
     pub objects: &'a mut ProjectObjects,
     pub findings: &'a mut ComposeFindings,
 }
@@ -58,7 +56,7 @@ impl<'a> AppDraft<'a> {
         objects: &'a mut ProjectObjects,
         findings: &'a mut ComposeFindings,
     ) -> Self {
-        Self { project, name, service, app: service.empty_map(), copied_bytes: 0, objects, findings }
+        Self { project, name, service, app: service.empty_map(), objects, findings }
     }
 
     /// Sets a field of the app from a key of the service, if it has that key. An empty text or `None` sets nothing.

@@ -1,60 +1,144 @@
-//! Collects the `.gitignore` rules from above the source of a volume. The agent deletes no file that they ignore.
+//! Reads `.gitignore` and `.dockerignore` as lists of patterns that start at one folder. Later patterns win.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::saved_text;
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
-/// Returns the content of [`bellows_types::app::files::OUTER_IGNORE_RULES`], or `None` if there are no such rules.
-///
-/// It does not depend on where the repository is checked out.
-pub fn read(source: &Path) -> io::Result<Option<String>> {
+use crate::saved_text;
+
+/// Matches all that a folder has.
+pub const ALL: &str = "/**";
+
+/// Returns what git ignores in `source`. The result does not depend on where the repository is checked out.
+pub fn of_git(source: &Path) -> io::Result<Vec<String>> {
     let source = source.canonicalize()?;
-    let mut files = Vec::new();
-    for folder in source.ancestors().take_while(|folder| !folder.join(".git").exists()).filter_map(Path::parent) {
-        match fs::read(folder.join(".gitignore")) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            bytes => files.push((folder, saved_text::decode_lossy(&bytes?))),
+    let above = source.ancestors().take_while(|folder| !folder.join(".git").exists()).filter_map(Path::parent);
+    let mut patterns = Vec::new();
+    for folder in above.collect::<Vec<_>>().into_iter().rev() {
+        let names: Vec<&Path> = source.strip_prefix(folder).unwrap_or(&source).iter().map(Path::new).collect();
+        for rule in git_rules(folder)? {
+            for rest in left_below(&rule.parts(), &names) {
+                match (&*rest, rule.is_negated) {
+                    // This brings back the folder, but not the files that other patterns ignore.
+                    ([], true) => patterns.retain(|pattern| pattern != ALL),
+                    ([], false) => patterns.push(ALL.to_owned()),
+                    (rest, _) => patterns.push(rule.with_parts(rest)),
+                }
+            }
         }
     }
-    let Some(&(top, _)) = files.last() else { return Ok(None) };
 
-    let below_top =
-        |folder: &Path| Path::new("/").join(folder.strip_prefix(top).unwrap_or(folder)).display().to_string();
-    let mut all = below_top(&source) + "\n";
-    // Later rules win, as those of inner files do.
-    for (folder, text) in files.iter().rev() {
-        let folder = below_top(folder).replace('[', "\\[");
-        let rules = text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
-        all.extend(rules.map(|rule| from_top(rule, folder.trim_end_matches('/'))));
+    for folder in folders_of_git(&source) {
+        let within = folder.strip_prefix(&source).unwrap_or(&folder).to_string_lossy().replace('[', "\\[");
+        let names: Vec<&str> = within.split_terminator('/').collect();
+        patterns.extend(git_rules(&folder)?.iter().map(|rule| rule.with_parts(&[&*names, &rule.parts()].concat())));
     }
-    Ok(Some(all))
+    Ok(patterns)
 }
 
-/// A pattern without a slash before its end matches at any depth.
-fn from_top(rule: &str, folder: &str) -> String {
-    let (negation, pattern) = rule.strip_prefix('!').map_or(("", rule), |pattern| ("!", pattern));
-    let depth = if pattern.trim_end().trim_end_matches('/').contains('/') { "" } else { "**/" };
-    format!("{negation}{folder}/{depth}{}\n", pattern.trim_start_matches('/'))
+/// Returns what a build leaves out of its context. These patterns differ from git's in that each starts at the context.
+pub fn of_docker(context: &Path) -> io::Result<Vec<String>> {
+    let rules = read_rules(&context.join(".dockerignore"))?;
+    let anchored = |rule: &IgnoreRule| rule.with_parts(&[rule.path.trim().trim_start_matches("./").trim_matches('/')]);
+    Ok(rules.into_iter().map(|rule| anchored(&IgnoreRule { is_for_folders: false, ..rule })).collect())
+}
+
+/// A pattern that is not valid matches nothing, as in git.
+pub fn matcher(folder: &Path, patterns: &[String]) -> Gitignore {
+    let mut builder = GitignoreBuilder::new(folder);
+    patterns.iter().for_each(|pattern| drop(builder.add_line(None, pattern)));
+    builder.build().unwrap_or_else(|_| Gitignore::empty())
+}
+
+/// A line of such a file.
+struct IgnoreRule {
+    is_negated: bool,
+    is_for_folders: bool,
+    path: String,
+}
+
+impl IgnoreRule {
+    /// A pattern without a slash before its end matches at any depth.
+    fn parts(&self) -> Vec<&str> {
+        let depth = (!self.path.contains('/')).then_some("**");
+        depth.into_iter().chain(self.path.trim_start_matches('/').split('/')).collect()
+    }
+
+    fn with_parts(&self, parts: &[&str]) -> String {
+        let negation = if self.is_negated { "!" } else { "" };
+        format!("{negation}/{}{}", parts.join("/"), if self.is_for_folders { "/" } else { "" })
+    }
+}
+
+fn git_rules(folder: &Path) -> io::Result<Vec<IgnoreRule>> {
+    read_rules(&folder.join(".gitignore"))
+}
+
+fn read_rules(file: &Path) -> io::Result<Vec<IgnoreRule>> {
+    let text = match fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        bytes => saved_text::decode_lossy(&bytes?),
+    };
+    let rule = |line: &str| IgnoreRule {
+        is_negated: line.starts_with('!'),
+        is_for_folders: line.ends_with('/'),
+        path: line.strip_prefix('!').unwrap_or(line).trim_end_matches('/').to_owned(),
+    };
+    Ok(text.lines().map(str::trim_end).filter(|line| !line.is_empty() && !line.starts_with('#')).map(rule).collect())
+}
+
+/// Returns the ends of a pattern that remain to be matched below these folders. An empty one has matched a folder itself.
+fn left_below<'p>(parts: &[&'p str], folders: &[&Path]) -> Vec<Vec<&'p str>> {
+    let matches = |part: &str, name| matcher(Path::new(""), &[format!("/{part}")]).matched(name, true).is_ignore();
+    match (parts, folders) {
+        ([], _) | (_, []) => vec![parts.to_vec()],
+        (["**", rest @ ..], [_, inner @ ..]) => [left_below(rest, folders), left_below(parts, inner)].concat(),
+        ([part, rest @ ..], [name, inner @ ..]) if matches(part, *name) => left_below(rest, inner),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the folders in which git reads a `.gitignore`, outer ones first. One that cannot be read is reported when it is sent.
+fn folders_of_git(source: &Path) -> impl Iterator<Item = PathBuf> {
+    let mut walk = ignore::WalkBuilder::new(source);
+    walk.standard_filters(false).git_ignore(true).parents(true).require_git(false).sort_by_file_name(Ord::cmp);
+    walk.filter_entry(|found| found.file_type().is_some_and(|kind| kind.is_dir()) && found.file_name() != ".git");
+    walk.build().flatten().map(ignore::DirEntry::into_path)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn rules_are_collected_up_to_the_top_of_the_repository() {
+    fn patterns(files: &[(&str, &str)]) -> Vec<String> {
         let root = tempfile::tempdir().expect("a folder");
-        for folder in ["repo/.git", "repo/web/site"] {
-            fs::create_dir_all(root.path().join(folder)).expect("writable");
+        for folder in [".git", "web/site/logs", "web/site/vendor/package"] {
+            fs::create_dir_all(root.path().join("repo").join(folder)).expect("writable");
         }
-        assert_eq!(read(&root.path().join("repo/web/site")).expect("readable"), None);
-        for (folder, text) in
-            [(".", "*"), ("repo", "\u{feff}# logs\r\n*.log\r\n\r\n"), ("repo/web", "site/*\n!/site/own/")]
-        {
-            fs::write(root.path().join(folder).join(".gitignore"), text).expect("writable");
+        for (folder, text) in files {
+            fs::write(root.path().join("repo").join(folder).join(".gitignore"), text).expect("writable");
         }
-        let rules = read(&root.path().join("repo/web/site")).expect("readable");
-        assert_eq!(rules.as_deref(), Some("/web/site\n/**/*.log\n/web/site/*\n!/web/site/own/\n"));
+        of_git(&root.path().join("repo/web/site")).expect("readable")
+    }
+
+    #[test]
+    fn patterns_from_above_and_within_a_folder_start_at_that_folder() {
+        assert_eq!(patterns(&[("..", "other")]), [""; 0]);
+        let files = [
+            (".", "\u{feff}# logs\r\n*.log\r\n\r\n/other\n[\n/w*/site/vendor/ \n"),
+            ("web", "site/plugins/*\n!/site/plugins/own/"),
+            ("web/site/logs", "*\n!kept"),
+            ("web/site/vendor/package", "ignored-itself"),
+        ];
+        let expected =
+            ["/**/*.log", "/**/[", "/vendor/", "/plugins/*", "!/plugins/own/", "/logs/**/*", "!/logs/**/kept"];
+        assert_eq!(patterns(&files), expected);
+    }
+
+    #[test]
+    fn a_pattern_for_the_folder_itself_covers_all_its_files() {
+        assert_eq!(patterns(&[(".", "/web")]), [ALL]);
+        assert_eq!(patterns(&[(".", "/*\n*.log\n!/web")]), ["/**/*.log"]);
     }
 }

@@ -23,6 +23,7 @@ mod draft;
 mod elastic;
 mod extension;
 mod findings;
+mod ignore_files;
 mod keys;
 mod lifecycle;
 mod like_docker;

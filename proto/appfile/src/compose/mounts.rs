@@ -130,11 +130,10 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
     let mut note = |detail: &str, text: &str| draft.findings.note_with(Consequence::Data, mount, detail, text);
     match translation {
         BindTranslation::LeftOut(reason) => note("", &format!("has no effect: {reason}")),
-        BindTranslation::Copy { bytes } => {
+        BindTranslation::Copy => {
             if is_writable {
                 note(&shown, "is copied and is read-only; add `:ro`, or use a named volume for data");
             }
-            draft.copied_bytes += bytes;
             draft.app.push("files", mount.holding(json!({ "path": path, "from": shown })));
         }
         BindTranslation::NodeFolder => {
@@ -177,14 +176,12 @@ fn add_volume_files(
     if let Some(owner) = bind_mounts::chosen_owner(draft, &source) {
         volume.set_default("owner", owner);
     }
+    if bind_mounts::is_missing_or_empty(&source) {
+        draft.objects.data_folders.insert(source.clone());
+    }
     match files {
-        VolumeFiles::None => drop(draft.objects.data_folders.insert(source)),
-        VolumeFiles::Emptied => {
-            draft.app.push("files", mount.holding(json!({ "path": path, "from": draft.project.shown(&source) })));
-            draft.objects.data_folders.insert(source);
-        }
-        VolumeFiles::Copy { bytes } => {
-            draft.copied_bytes += bytes;
+        VolumeFiles::None => return Ok(()),
+        VolumeFiles::Copy => {
             draft.app.push("files", mount.holding(json!({ "path": path, "from": draft.project.shown(&source) })));
         }
         VolumeFiles::InImage => {
@@ -192,6 +189,10 @@ fn add_volume_files(
             draft.findings.note_with(Consequence::Data, mount, &draft.project.shown(&source), text);
             volume.set_default("on_new_image", "update");
         }
+    }
+    let patterns = bind_mounts::ignored_files(draft, mount, &source, &files)?;
+    if !patterns.is_empty() {
+        volume.set_default("gitignore", patterns);
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::container::OWN_ADDRESS;
 use super::validate::{Validator, number};
 use super::{AppKind, AppSpec, Scale, bounds};
 use crate::units::Millis;
@@ -89,7 +90,10 @@ impl AppSpec {
             template.like_docker.is_some() && template.main.limits.scratch_on_disk && template.before_release.is_none();
         let mut template = is_stored.then(|| template.clone())?;
         template.restarts = 0;
+        // A route changes the ports, and `links` of another service change the names. Docker sees neither.
+        template.network.ports.clear();
         let main = &mut template.main;
+        main.options.extra_hosts.retain(|_, address| address != OWN_ADDRESS);
         let (name, digest) = self.layer_image();
         (main.image, main.image_digest) = (name.to_owned(), digest.to_owned());
         main.image_manifests = Default::default();

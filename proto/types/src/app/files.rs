@@ -10,13 +10,10 @@ use super::validate::Validator;
 pub const MAX_FOLDER_ENTRIES: usize = 1_024;
 /// The file or folder in an image of packed files.
 pub const PACKED_PATH: &str = "/file";
-/// An entry that `apply` adds to the source of a volume, and that the volume does not get. It has the `.gitignore` rules
-/// from above that source, after a line with the source's path below their top folder.
-pub const OUTER_IGNORE_RULES: &str = ".bellows-source-gitignore";
 
 /// Returns whether a folder that has only such entries counts as empty. Git cannot store an empty one.
 pub fn is_placeholder(name: &str) -> bool {
-    [".gitkeep", ".keep", ".gitignore", "Thumbs.db", OUTER_IGNORE_RULES].contains(&name)
+    [".gitkeep", ".keep", ".gitignore", "Thumbs.db"].contains(&name)
 }
 
 /// At most one of `content`, `data`, `entries` and `packed` has something.

@@ -64,6 +64,23 @@ pub struct VolumeMount {
     /// `USER[:GROUP]` of the image who gets the volume while it is empty. Empty: a user who can write there.
     #[serde(default)]
     pub owner: String,
+    /// Patterns of the files that stay when the volume's source lacks them.
+    #[serde(default)]
+    pub gitignore: Vec<String>,
+    #[serde(default)]
+    pub on_conflict: OnConflict,
+}
+
+/// What happens when the source of a volume changes or deletes a file that the app has written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OnConflict {
+    /// The rollout stops, and the volume stays as it is.
+    #[default]
+    Stop,
+    /// The app's version stays.
+    Keep,
+    /// The app's version is renamed.
+    Replace,
 }
 
 /// What happens when a new image has other files at the path of a volume.
@@ -157,6 +174,10 @@ impl Mounts {
     /// Returns whether the volume follows a folder or the image.
     pub fn has_source(&self, volume: &VolumeMount) -> bool {
         volume.on_new_image == OnNewImage::Update || self.files.iter().any(|file| file.path == volume.path)
+    }
+
+    pub fn has_any_source(&self) -> bool {
+        self.volumes.iter().any(|volume| self.has_source(volume))
     }
 
     /// Returns whether something is mounted at this path, or at a folder that contains it.
@@ -352,7 +373,7 @@ mod wire {
 
     use bellows_proto::types as proto;
 
-    use super::{AppSpec, Bytes, HostFolder, Mounts, OnNewImage, SecretMount, TmpfsMount, VolumeMount};
+    use super::{AppSpec, Bytes, HostFolder, Mounts, OnConflict, OnNewImage, SecretMount, TmpfsMount, VolumeMount};
 
     /// Returns `AppSpec::volume_sizes` and `AppSpec::signalled_secrets`.
     pub(in crate::app) fn changing_values(spec: &proto::AppSpec) -> (BTreeMap<String, Bytes>, BTreeMap<String, u32>) {
@@ -373,21 +394,26 @@ mod wire {
                 let SecretMount { name, file, env, mode, owner, signal, template, fixed_version: _ } = mount.clone();
                 proto::SecretMount { name, version, file, env, mode, owner, signal, template }
             };
-            let volume =
-                |VolumeMount { name, path, shared, read_only, no_copy, on_new_image, owner }| proto::VolumeMount {
-                    size_bytes: self.volume_size(&name).0,
-                    name,
-                    path,
-                    shared,
-                    read_only,
-                    no_copy,
-                    owner,
-                    on_new_image: i32::from(match on_new_image {
-                        OnNewImage::Keep => proto::OnNewImage::Unspecified,
-                        OnNewImage::Stop => proto::OnNewImage::Stop,
-                        OnNewImage::Update => proto::OnNewImage::Update,
-                    }),
-                };
+            let volume = |mount: VolumeMount| proto::VolumeMount {
+                size_bytes: self.volume_size(&mount.name).0,
+                name: mount.name,
+                path: mount.path,
+                shared: mount.shared,
+                read_only: mount.read_only,
+                no_copy: mount.no_copy,
+                owner: mount.owner,
+                gitignore: mount.gitignore,
+                on_new_image: i32::from(match mount.on_new_image {
+                    OnNewImage::Keep => proto::OnNewImage::Unspecified,
+                    OnNewImage::Stop => proto::OnNewImage::Stop,
+                    OnNewImage::Update => proto::OnNewImage::Update,
+                }),
+                on_conflict: i32::from(match mount.on_conflict {
+                    OnConflict::Stop => proto::OnConflict::Unspecified,
+                    OnConflict::Keep => proto::OnConflict::Keep,
+                    OnConflict::Replace => proto::OnConflict::Replace,
+                }),
+            };
             let folder = |HostFolder { source, path, writable }| proto::HostFolder { source, path, writable };
             let in_memory = |TmpfsMount { path, size_bytes }| proto::TmpfsMount { path, size_bytes };
             Some(proto::Mounts {
@@ -412,12 +438,18 @@ mod wire {
                     proto::OnNewImage::Stop => OnNewImage::Stop,
                     proto::OnNewImage::Update => OnNewImage::Update,
                 },
+                on_conflict: match mount.on_conflict() {
+                    proto::OnConflict::Unspecified => OnConflict::Stop,
+                    proto::OnConflict::Keep => OnConflict::Keep,
+                    proto::OnConflict::Replace => OnConflict::Replace,
+                },
                 name: mount.name,
                 path: mount.path,
                 shared: mount.shared,
                 read_only: mount.read_only,
                 no_copy: mount.no_copy,
                 owner: mount.owner,
+                gitignore: mount.gitignore,
             };
             let folder = |proto::HostFolder { source, path, writable }| HostFolder { source, path, writable };
             let in_memory = |proto::TmpfsMount { path, size_bytes }| TmpfsMount { path, size_bytes };

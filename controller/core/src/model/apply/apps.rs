@@ -317,8 +317,12 @@ pub(crate) fn check_replicas(spec: &AppSpec, replicas: u32) -> Result<(), Refusa
         return Err(Refusal::BadSpec(format!("{replicas} replicas are too many; use at most {MAX_REPLICAS}")));
     }
     if replicas > 1 && spec.template.main.mounts.has_one_writer() {
+        let remedy = match spec.template.main.mounts.has_any_source() {
+            true => "mount the folders that it only reads with `:ro`",
+            false => "keep its data in a database and remove the volume",
+        };
         return Err(Refusal::BadSpec(format!(
-            "app {name} has a volume with one writer; use 0 or 1 replicas, or keep its data in a database and remove the volume"
+            "app {name} has a volume with one writer; use 0 or 1 replicas, or {remedy}"
         )));
     }
     if replicas > 1 && may_be_only_writer(spec) {

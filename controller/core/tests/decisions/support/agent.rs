@@ -78,6 +78,8 @@ pub struct FakeAgent {
     pub published_messages: u32,
     /// Of the latest start order.
     pub last_predecessor: Option<Box<bellows_types::app::DockerState>>,
+    /// Of the latest start order.
+    pub was_untried: bool,
     /// The last update and the replicas of each subscribed app, as the leader told it.
     pub routes: BTreeMap<AppId, (RouteUpdate, BTreeMap<ReplicaId, RouteReplica>)>,
 }
@@ -254,7 +256,8 @@ impl FakeAgent {
         order: &Order,
         declared: &Declared<'_>,
     ) -> Result<(), (RejectionCause, &'static str)> {
-        if let OrderAction::Start { app, revision, digest, ref predecessor, .. } = order.action {
+        if let OrderAction::Start { app, revision, digest, ref predecessor, is_untried, .. } = order.action {
+            self.was_untried = is_untried;
             self.last_predecessor.clone_from(predecessor);
             // It has started this replica under its allowance.
             if self.replicas.contains_key(&order.replica) {

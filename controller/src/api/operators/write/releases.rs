@@ -1,6 +1,6 @@
 //! Converts requests for new revisions of apps. It adds what the core cannot know: the digests of images, and facts about secrets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bellows_core::Core;
 use bellows_core::admission::{AdmittedAction, AdmittedApp, AdmittedRequest};
@@ -8,7 +8,7 @@ use bellows_core::input::{AppRequest, ApplyExtras, Request};
 use bellows_core::model::command::{Change, Outcome};
 use bellows_core::model::grant::AccessTarget;
 use bellows_core::model::secrets::NewSecret;
-use bellows_core::model::{App, object_key, split_key};
+use bellows_core::model::{App, split_key};
 use bellows_proto::operator::{
     AppChanged, AppToApply, ApplyAppsRequest, ApplyAppsResponse, ApplyRequest, PromoteRequest, PrunedApp,
     RestartReplicaResponse, ReviseRequest, Secret,
@@ -67,12 +67,11 @@ impl Services {
         let egress_notice = self.egress_notice(&apps).await?;
         let unfit_secrets = self.unfit_secrets(&apps, &secrets).await?;
         let certificates = self.route_certificates(&apps).await?;
-        let filled_volumes = self.filled_volumes(&apps).await?;
         let prune_except = request.prune.then(|| request.keep.into_iter().collect());
         let stores_secret = !request.dry_run && secrets.iter().any(|secret| secret.value.is_some());
         let _in_turn = if stores_secret { Some(self.secret_lock.lock().await) } else { None };
         let pulls = images.iter_mut().filter_map(|image| image.to_pull.take()).collect();
-        let extras = ApplyExtras { secrets, pulls, builds, filled_volumes };
+        let extras = ApplyExtras { secrets, pulls, builds };
         let admitted = Request::Apply { apps, unfit_secrets, certificates, prune_except, extras };
         let mut changes = match request.dry_run {
             true => self.dry_run(by, admitted, all_specs).await?,
@@ -87,24 +86,6 @@ impl Services {
             change.notice = egress.chain(image.notice).chain(own).collect::<Vec<_>>().join("; ");
         }
         Ok(changes)
-    }
-
-    /// Returns [`ApplyExtras::filled_volumes`].
-    async fn filled_volumes(&self, apps: &[AppRequest]) -> Result<BTreeSet<String>, Status> {
-        /// More than an empty file system uses.
-        const EMPTY_BYTES: u64 = 64 << 10;
-        let has_source = |spec: &&AppSpec| spec.volumes().iter().any(|one| spec.template.main.mounts.has_source(one));
-        let specs: Vec<AppSpec> = apps.iter().map(|app| &app.spec).filter(has_source).cloned().collect();
-        if specs.is_empty() {
-            return Ok(BTreeSet::new());
-        }
-        let read = move |core: &Core| {
-            specs.iter().flat_map(|spec| core.model().volumes_with_first_source(spec)).map(|(key, _)| key).collect()
-        };
-        let keys: BTreeSet<String> = self.driver.read(read).await?;
-        let measured = self.list_volumes(move |key| keys.contains(key)).await?.volumes;
-        let filled = measured.iter().filter(|volume| volume.used_bytes.is_none_or(|used| used > EMPTY_BYTES));
-        Ok(filled.map(|volume| object_key(&volume.tenant, &volume.name)).collect())
     }
 
     /// Returns the first app with egress and a notice, if a node's firewall blocks it.

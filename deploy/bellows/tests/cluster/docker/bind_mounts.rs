@@ -8,6 +8,17 @@ use crate::support::cli::text;
 use crate::support::machine;
 use crate::together::shell;
 
+/// Applies a change whose rollout stops, and waits until the app runs again. Returns the message.
+fn stopped_rollout(project: &BuildProject, app: &str) -> String {
+    let output = project.command("apply -f . --wait").output().expect("it was built");
+    assert!(!output.status.success(), "{output:?}");
+    crate::eventually(|| {
+        let probe = project.cluster.dev.cli.run(&["exec", app, "--", "busybox", "true"]);
+        probe.status.success().then_some(()).ok_or_else(|| text(&probe.stderr))
+    });
+    text(&output.stderr).replace("\\\"", "\"")
+}
+
 #[test]
 fn a_writable_folder_gets_only_the_changes_of_its_source() {
     machine(&["busybox", "mkfs.ext4"]);
@@ -21,11 +32,7 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
     for name in ["same", "edited", "deleted", "both", "dropped", "dropped-edited", "sub/changed", "link/file"] {
         project.write(&format!("conf/{name}"), "source\n");
     }
-    let apply = || {
-        let applied = project.command("apply -f . --wait").output().expect("it was built");
-        assert!(applied.status.success(), "{applied:?}");
-    };
-    apply();
+    project.must("apply -f . --wait");
     let outside = project.path("outside");
     fs::create_dir(&outside).expect("writable");
     let script = format!(
@@ -42,11 +49,14 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
     ["dropped", "dropped-edited"]
         .iter()
         .for_each(|name| fs::remove_file(project.path("conf").join(name)).expect("ours"));
-    apply();
-    let expected = ".both.replaced-RANDOM:service added:new both:new created:service dropped-edited:service edited:service \
-        link/file:new same:source sub/changed:new sub/created:service";
-    let list =
-        "cd /conf; echo $(busybox grep -r . .both* * | busybox sed -E 's/-[0-9a-f]{16}:/-RANDOM:/' | busybox sort)";
+    let stopped = stopped_rollout(&project, "shop-web");
+    assert!(stopped.contains(r#"The files: "both", "dropped-edited", "link/file""#), "{stopped}");
+    assert_eq!(shell(cli, "shop-web", "cd /conf; busybox cat both dropped sub/changed"), "service\nsource\nsource\n");
+
+    project.must("apply -f . --wait --on-conflict replace");
+    let expected = ".both.replaced-RANDOM:service .dropped-edited.replaced-RANDOM:service added:new both:new \
+        created:service edited:service link/file:new same:source sub/changed:new sub/created:service";
+    let list = "cd /conf; echo $(busybox grep -r . .both* .dropped* * | busybox sed -E 's/-[0-9a-f]{16}:/-RANDOM:/' | busybox sort)";
     assert_eq!([shell(cli, "shop-web", list).trim(), shell(cli, "shop-reader", list).trim()], [expected; 2]);
     assert_eq!(outside.read_dir().expect("readable").count(), 0, "the service's link was followed");
 
@@ -61,7 +71,7 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
         let output = project.command(step).output().expect("it was built");
         assert!(output.status.success(), "{step}: {output:?}");
     }
-    apply();
+    project.must("apply -f . --wait");
     assert_eq!(shell(cli, "shop-web", list).trim(), expected);
     project.cluster.end();
 }
@@ -75,11 +85,18 @@ fn a_mounted_build_context_travels_in_the_image() {
     let service = "{build: web, init: true, command: busybox sleep 999, volumes: [./web:/app]}";
     let volumes = "dir-web: {x-bellows: {size: 32Mi}}";
     project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
-    for (code, expected) in [("one", "one-"), ("two", "two--")] {
+    project.write("web/.gitignore", "/media\n");
+    project.write("web/.dockerignore", "**/.gitignore\n");
+    project.write("web/media", "photo-");
+    for (code, expected) in [("one", "photo-one-"), ("two", "photo-two--")] {
         project.write("web/code", code);
         let applied = project.command("apply -f . --build --wait").output().expect("it was built");
         assert!(applied.status.success(), "{applied:?}");
-        assert_eq!(shell(cli, "shop-web", "echo -n - >>/app/upload; busybox cat /app/code /app/upload"), expected);
+        assert_eq!(shell(cli, "shop-web", "echo -n - >>/app/upload; cd /app; busybox cat media code upload"), expected);
+        // The next build is from a checkout.
+        if code == "one" {
+            fs::remove_file(project.path("web/media")).expect("ours");
+        }
     }
     project.cluster.end();
 }
@@ -261,7 +278,7 @@ fn no_change_of_the_mounts_hides_what_a_service_has_written() {
     // A folder that has lost its last file is still a source.
     write_file(split);
     fs::remove_file(project.path("app/sub/source")).expect("ours");
-    project.must("apply -f . --wait");
+    project.must("apply -f . --wait --on-conflict replace");
     assert_eq!(shell(cli, "shop-web", "busybox cat /app/sub/*"), "upload");
     project.cluster.end();
 }
@@ -351,9 +368,12 @@ fn a_mounted_build_context_takes_over_what_the_service_has_written_there() {
     write_file(&["web", "worker"], "rw");
     let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
     assert!(refusal.contains("`bellows volume fill shop--dir-web shop-web:/app --node"), "{refusal}");
+    // A new image changes only the files in which it differs from the replica's.
     write_file(&["web"], "rw");
-    project.must("apply -f . --wait");
-    assert_eq!(shell(cli, "shop-web", "busybox cat /app/settings /app/upload"), "own-upload");
+    project.write("web/Dockerfile", "FROM scratch\nCOPY . /app\nCOPY busybox /bin/sh\nCOPY busybox /bin/\n# two\n");
+    project.must("apply -f . --build --wait");
+    let script = "cd /app; busybox cat settings upload; busybox tail -n 1 Dockerfile";
+    assert_eq!(shell(cli, "shop-web", script), "own-upload# two\n");
 
     assert!(cli.run(&["run", "shop-web", "--", "sh", "-c", ": >/app/task"]).status.success());
 
@@ -380,19 +400,47 @@ fn the_files_of_a_local_run_overwrite_none_of_the_service() {
     project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}}}"));
     project.write(".gitignore", "*.cache\n");
     project.must("apply -f . --wait");
-    assert_eq!(shell(cli, "shop-web", "busybox seq 50000 >/state/rows; echo -n live >/plugins/a.cache"), "");
+    assert_eq!(shell(cli, "shop-web", "echo -n live- >/state/rows; echo -n live >/plugins/a.cache"), "");
 
-    project.write("state/rows", "local");
-    let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
-    assert!(refusal.contains("local files would now overwrite that"), "{refusal}");
-
-    // A folder whose volume is about empty can still get files.
-    fs::remove_file(project.path("state/rows")).expect("ours");
     for content in ["first-", "local-"] {
         ["plugins/a", "plugins/a.cache"].iter().for_each(|name| project.write(name, content));
         project.must("apply -f . --wait");
     }
-    assert_eq!(shell(cli, "shop-web", "busybox wc -l </state/rows; busybox cat /plugins/*"), "50000\nlocal-live");
+    project.write("state/rows", "local");
+    assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "rows""#));
+
+    // The volumes of folders outlast the project, and its first revision replaces no file either.
+    project.must("project rm shop --volumes");
+    project.must("apply -f .");
+    crate::eventually(|| {
+        let replicas = cli.json(&["replicas", "shop-web", "--ended"]).to_string();
+        replicas.contains("--on-conflict keep").then_some(()).ok_or(replicas)
+    });
+    project.must("apply -f . --wait --on-conflict keep");
+    assert_eq!(shell(cli, "shop-web", "busybox cat /state/rows /plugins/*"), "live-local-live");
+
+    // A service that deletes the list of written files gets none of them again.
+    assert_eq!(shell(cli, "shop-web", "busybox rm /plugins/.bellows-source-* /plugins/a"), "");
+    project.must("restart shop-web --wait");
+    assert_eq!(shell(cli, "shop-web", "cd /plugins; echo *"), "a.cache\n");
+    project.cluster.end();
+}
+
+#[test]
+fn a_folder_that_git_ignores_as_a_whole_loses_files_only_by_choice() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let service = "{image: busybox, init: true, command: sleep 999, volumes: [./dist:/html]}";
+    let volumes = "{dir-dist: {x-bellows: {size: 16Mi}}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
+    project.write(".gitignore", "dist\n");
+    ["dist/index", "dist/draft"].iter().for_each(|name| project.write(name, "page"));
+    project.must("apply -f . --wait");
+
+    fs::remove_file(project.path("dist/draft")).expect("ours");
+    assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "draft""#));
+    project.must("apply -f . --wait --on-conflict replace");
+    assert_eq!(shell(&project.cluster.dev.cli, "shop-web", "cd /html; echo *"), "index\n");
     project.cluster.end();
 }
 
@@ -405,7 +453,7 @@ fn a_source_destroys_no_file() {
     let volumes = "{dir-site: {x-bellows: {size: 16Mi}}, db: {x-bellows: {size: 16Mi}}}";
     project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
     project.write(".gitignore", "media/\n");
-    ["site/page", "site/media/old"].iter().for_each(|name| project.write(name, "source\n"));
+    ["site/index", "site/page", "site/media/old"].iter().for_each(|name| project.write(name, "source\n"));
     project.must("apply -f . --wait");
     assert!(
         cli.run(&["run", "shop-web", "--", "sh", "-c", "echo run >/site/upload; echo run >/db/row"]).status.success()
@@ -418,8 +466,9 @@ fn a_source_destroys_no_file() {
         fs::remove_file(project.path(name)).expect("ours");
     }
     project.write("site/media/new", "source\n");
-    project.must("apply -f . --wait");
+    assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "upload""#));
+    project.must("apply -f . --wait --on-conflict keep");
     let list = "cd /site; echo * media/* /db/*; cd .bellows-deleted-*; echo *";
-    assert_eq!(shell(cli, "shop-web", list), "media upload media/new media/old /db/row\npage.deleted\n");
+    assert_eq!(shell(cli, "shop-web", list), "index media upload media/new media/old /db/row\npage.deleted\n");
     project.cluster.end();
 }

@@ -161,8 +161,8 @@ fn a_mount_is_left_out_only_if_the_image_has_its_files() {
     check(
         true,
         &[
-            ("build: big\n    volumes: ['./big/src:/app/src:ro']", &["built image's files"]),
-            ("build: big\n    volumes: ['./big/src:/app/src']", &["on_new_image: update", "!\nfiles"]),
+            ("build: big\n    volumes: ['./big/src:/app/src:ro']", &["{from: big/src, path: /app/src}"]),
+            ("build: big\n    volumes: ['./big/src:/app/src']", &["from: big/src", "!on_new_image"]),
             ("volumes: ['./big/src:/site:ro']", &["image: web", "{from: big/src, path: /site}", "!build"]),
             ("build: big\n    volumes: ['./big/src:/other:ro']", &["{from: big/src, path: /other}"]),
             ("build: big\n    volumes: ['./big/models:/app/models']", &["from: big/models", "shop--dir-big-models"]),

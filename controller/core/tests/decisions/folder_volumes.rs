@@ -1,0 +1,122 @@
+//! Changes of a Compose service that could cost what it has written: into a mounted folder, or outside its volumes.
+
+use bellows_core::model::command::Outcome;
+use bellows_types::app::files::{DeclaredContent, DeclaredEntry};
+use bellows_types::app::mounts::{FileMount, OnConflict, VolumeMount};
+use bellows_types::app::{Port, Protocol};
+use bellows_types::feature_level::LATEST;
+use bellows_types::{AppSpec, Bytes};
+
+use crate::image_volumes::create_volume;
+use crate::rollbacks::{at_level, change, current, revise};
+use crate::support::TestCluster;
+use crate::support::app::{app, apply};
+
+/// The mode of the folder stands for its files.
+fn with_copy(mode: u32) -> AppSpec {
+    app("web", 1).with_template(|template| {
+        template.project = Some("shop".to_owned());
+        template.like_docker = Some(Box::default());
+        template.main.limits.scratch_on_disk = true;
+        let folder = FileMount { path: "/site".to_owned(), entries: Some(vec![page()]), mode, ..FileMount::default() };
+        template.main.mounts.files.push(folder);
+    })
+}
+
+fn page() -> DeclaredEntry {
+    DeclaredEntry { path: "page".to_owned(), mode: 0o644, content: DeclaredContent::File(Vec::new()) }
+}
+
+fn with_volume(mode: u32, on_conflict: OnConflict) -> AppSpec {
+    let mut spec = with_copy(mode);
+    let (name, path) = ("shop--dir-site".to_owned(), "/site".to_owned());
+    spec.add_volume(VolumeMount { name, path, on_conflict, ..VolumeMount::default() }, Bytes(1 << 30));
+    spec
+}
+
+fn may_fail(cluster: &TestCluster) -> bool {
+    cluster.agents.values().any(|agent| agent.was_untried)
+}
+
+#[test]
+fn a_conflict_may_stop_only_a_revision_that_has_never_worked() {
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, apply(with_volume(0o755, OnConflict::Stop)));
+    create_volume(&mut cluster);
+    assert!(may_fail(&cluster));
+    for mode in [0o750, 0o700] {
+        change(&mut cluster, apply(with_volume(mode, OnConflict::Stop)));
+        assert!(may_fail(&cluster), "{mode:o}");
+    }
+    for request in [revise(None), revise(Some(1))] {
+        change(&mut cluster, request);
+        assert!(!may_fail(&cluster));
+    }
+}
+
+#[test]
+fn a_choice_alone_changes_only_a_revision_that_has_never_worked() {
+    let mut cluster = at_level(LATEST);
+    let choice = |cluster: &TestCluster| current(cluster, "web").volumes()[0].on_conflict;
+    cluster.accept(apply(with_volume(0o755, OnConflict::Stop)));
+    change(&mut cluster, apply(with_volume(0o755, OnConflict::Keep)));
+    create_volume(&mut cluster);
+    assert_eq!(choice(&cluster), OnConflict::Keep);
+
+    let generation = cluster.generation("web");
+    for other in [OnConflict::Stop, OnConflict::Replace] {
+        change(&mut cluster, apply(with_volume(0o755, other)));
+        assert_eq!(cluster.generation("web"), generation);
+    }
+    change(&mut cluster, apply(with_volume(0o700, OnConflict::Stop)));
+    assert_eq!(choice(&cluster), OnConflict::Stop);
+}
+
+#[test]
+fn a_rollback_to_a_copy_of_the_folder_keeps_its_volume() {
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, apply(with_copy(0o755)));
+    change(&mut cluster, apply(with_volume(0o700, OnConflict::Stop)));
+    change(&mut cluster, revise(Some(1)));
+    assert_eq!(
+        current(&cluster, "web").template.main.mounts,
+        with_volume(0o755, OnConflict::Stop).template.main.mounts
+    );
+}
+
+#[test]
+fn a_change_that_docker_does_not_see_drops_no_files_outside_volumes() {
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, apply(with_copy(0o755)));
+    let before = current(&cluster, "web").clone();
+    let routed = with_copy(0o755).with_template(|template| {
+        template.network.ports =
+            vec![Port { port: 81, protocol: Protocol::Http, name: String::new(), proxy_protocol: false }];
+        template.main.options.extra_hosts.insert("alias".to_owned(), "self".to_owned());
+    });
+    change(&mut cluster, apply(routed.clone()));
+    assert!(current(&cluster, "web").has_layer_of(&before));
+
+    let outcome = cluster.request(apply(routed.with_template(|template| template.like_docker = None)));
+    assert!(
+        matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains("like_docker: {}")),
+        "{outcome:?}"
+    );
+}
+
+#[test]
+fn a_run_writes_to_a_declared_volume_or_fails_to_write() {
+    for project in [Some("shop".to_owned()), None] {
+        let mut cluster = at_level(LATEST);
+        let mut spec = app("web", 1).with_template(|template| template.project.clone_from(&project));
+        let mount = VolumeMount { name: "db".to_owned(), path: "/db".to_owned(), ..VolumeMount::default() };
+        spec.add_volume(mount, Bytes(1 << 30));
+        change(&mut cluster, apply(spec));
+        cluster.accept(crate::jobs::run_request("web", &["sh"]));
+
+        let run = cluster.core.model().apps.values().find(|app| app.run.is_some()).expect("it was started");
+        let paths = run.current.spec.template.main.mounts.paths();
+        let field = if project.is_some() { "volumes[0].path" } else { "files[0].path" };
+        assert_eq!(paths, [(field.to_owned(), "/db")]);
+    }
+}

@@ -1,0 +1,158 @@
+//! Decides which changes of a source a volume gets. A change that may cost the only copy of a file is a conflict.
+
+use std::io;
+use std::path::Path;
+
+use bellows_types::app::files::is_placeholder;
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
+
+use super::source_folder::SourceEntry;
+use super::source_manifest::{ABSENT, FOLDER, PlannedWrite};
+
+/// What a conflict leads to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConflictRule {
+    /// Nothing is written.
+    Stop,
+    /// The volume's version stays.
+    Keep,
+    /// The source's change is made.
+    Replace,
+    /// For a start that must not fail, as in a rollback: the source gets back only the files that it has written.
+    Restore,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Write,
+    /// The change needs no write.
+    Leave,
+    /// The volume's version stays, and counts as a file that a container has created.
+    LeaveToContainer,
+    Conflict,
+}
+
+/// The paths that git ignores. They are the products of programs, and another checkout lacks them.
+pub(super) struct IgnoredPaths {
+    matcher: Gitignore,
+    /// Git ignores the whole source. It may be the output of a build or data, and no file is known to be either.
+    covers_all: bool,
+}
+
+impl IgnoredPaths {
+    pub fn new(patterns: &[String], source: &[SourceEntry<'_>]) -> io::Result<Self> {
+        let mut builder = GitignoreBuilder::new(".");
+        for pattern in patterns {
+            if let Err(error) = builder.add_line(None, pattern) {
+                tracing::debug!(%error, "a pattern of a .gitignore is skipped, as git does");
+            }
+        }
+        let mut ignored = Self { matcher: builder.build().map_err(io::Error::other)?, covers_all: false };
+        let is_content =
+            |entry: &&SourceEntry<'_>| !entry.is_folder() && !is_placeholder(&entry.path.to_string_lossy());
+        let mut files = source.iter().filter(is_content).peekable();
+        // An empty source is a checkout, which deletes nothing that git ignores.
+        ignored.covers_all = files.peek().is_some() && files.all(|entry| ignored.has(&entry.path, false));
+        Ok(ignored)
+    }
+
+    /// Returns whether a source may lack the path although its author has not deleted it.
+    pub fn is_product(&self, path: &str, is_folder: bool) -> bool {
+        !self.covers_all && self.has(Path::new(path), is_folder)
+    }
+
+    fn has(&self, path: &Path, is_folder: bool) -> bool {
+        self.matcher.matched_path_or_any_parents(path, is_folder).is_ignore()
+    }
+}
+
+/// `found` is the content that the volume has at the path.
+pub(super) fn judge(write: &PlannedWrite<'_>, found: &str, ignored: &IgnoredPaths, rule: ConflictRule) -> Verdict {
+    let PlannedWrite { path, content, old, .. } = write;
+    let is_ignored = ignored.has(Path::new(path), found == FOLDER);
+    let is_untouched = old.has(found);
+    let is_new = old.content == ABSENT && !is_untouched;
+    let was_created = old.is_of_container || is_new;
+
+    // These changes cost nothing, or are known to be no intent of the author.
+    if content == ABSENT {
+        let was_never_used = old.content == ABSENT && is_untouched;
+        if found == ABSENT || is_new {
+            return Verdict::Leave;
+        } else if found == FOLDER || was_never_used || (is_untouched && !was_created && !is_ignored) {
+            return Verdict::Write;
+        }
+    } else if old.content == *content && !is_untouched {
+        // A new mode alone is no reason to undo what a container did.
+        return Verdict::Leave;
+    } else if found == content && is_new {
+        return if found == FOLDER { Verdict::Leave } else { Verdict::LeaveToContainer };
+    } else if found != ABSENT && !is_untouched && was_created && ignored.is_product(path, found == FOLDER) {
+        return Verdict::LeaveToContainer;
+    } else if found == ABSENT || found == content || (is_untouched && !(was_created && is_ignored)) {
+        return Verdict::Write;
+    }
+
+    match rule {
+        ConflictRule::Stop => Verdict::Conflict,
+        ConflictRule::Replace => Verdict::Write,
+        ConflictRule::Restore if !was_created && (content != ABSENT || !is_ignored) => Verdict::Write,
+        ConflictRule::Restore | ConflictRule::Keep => Verdict::LeaveToContainer,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Verdict::{Conflict, Leave, LeaveToContainer, Write};
+    use super::*;
+    use crate::volume::source_manifest::WrittenEntry;
+
+    /// `contents` are those of the last source, the new source and the volume. Returns the verdicts of `Stop` and `Restore`.
+    fn verdicts(pattern: &str, contents: [&str; 3], is_of_container: bool) -> [Verdict; 2] {
+        let [last, new, found] = contents;
+        let ignored =
+            IgnoredPaths::new(&[pattern.to_owned()], &[SourceEntry::file("code".into(), b"")]).expect("valid");
+        let old = WrittenEntry { content: last.to_owned(), is_of_container, ..WrittenEntry::default() };
+        let write = PlannedWrite { entry: None, path: "sub/file".to_owned(), content: new.to_owned(), old };
+        let verdict = |rule| judge(&write, found, &ignored, rule);
+        let chosen = if verdict(ConflictRule::Stop) == Conflict {
+            [LeaveToContainer, Write]
+        } else {
+            [verdict(ConflictRule::Stop); 2]
+        };
+        assert_eq!([ConflictRule::Keep, ConflictRule::Replace].map(verdict), chosen, "a choice decides only conflicts");
+        [ConflictRule::Stop, ConflictRule::Restore].map(verdict)
+    }
+
+    #[test]
+    fn only_a_change_that_costs_no_file_of_a_container_is_made_without_a_choice() {
+        const TRACKED: &str = "/other";
+        const IGNORED: &str = "/sub/";
+        const ALL_IGNORED: &str = "/**";
+        for (pattern, contents, is_of_container, expected) in [
+            (TRACKED, [ABSENT, "new", ABSENT], false, [Write; 2]),
+            (TRACKED, ["old", "new", "old"], false, [Write; 2]),
+            (TRACKED, ["old", "new", ABSENT], false, [Write; 2]),
+            (TRACKED, ["old", ABSENT, "old"], false, [Write; 2]),
+            (TRACKED, ["old", "old", "own"], false, [Leave; 2]),
+            (TRACKED, ["old", "new", "own"], false, [Conflict, Write]),
+            (TRACKED, ["old", ABSENT, "own"], false, [Conflict, Write]),
+            (TRACKED, [ABSENT, "new", "own"], false, [Conflict, LeaveToContainer]),
+            (TRACKED, [ABSENT, FOLDER, "own"], false, [Conflict, LeaveToContainer]),
+            // The author copies a file of the container into the source, and then edits or deletes it.
+            (TRACKED, [ABSENT, "own", "own"], false, [LeaveToContainer; 2]),
+            (TRACKED, ["own", "new", "own"], true, [Write; 2]),
+            (TRACKED, ["own", ABSENT, "own"], true, [Conflict, LeaveToContainer]),
+            (IGNORED, ["old", "new", "old"], false, [Write; 2]),
+            (IGNORED, [ABSENT, "new", "own"], false, [LeaveToContainer; 2]),
+            (IGNORED, ["old", "new", "own"], true, [LeaveToContainer; 2]),
+            (IGNORED, ["own", "new", "own"], true, [Conflict, LeaveToContainer]),
+            (IGNORED, ["old", "new", "own"], false, [Conflict, Write]),
+            (ALL_IGNORED, ["old", "new", "old"], false, [Write; 2]),
+            (ALL_IGNORED, ["old", ABSENT, "old"], false, [Conflict, LeaveToContainer]),
+            (ALL_IGNORED, [ABSENT, "new", "own"], false, [Conflict, LeaveToContainer]),
+        ] {
+            assert_eq!(verdicts(pattern, contents, is_of_container), expected, "{pattern} {contents:?}");
+        }
+    }
+}
