@@ -311,7 +311,9 @@ fn clients_cannot_use_up_the_descriptors_that_new_replicas_need() {
     node.parts.clean_up();
 }
 
-#[test]
+/// Runs alone, because its clients have time limits. A local cluster of another test has 100 times the CPU weight of
+/// its ingresses (see `favour_cluster`), and can keep them from running for seconds.
+#[test(alone)]
 fn no_request_of_any_protocol_fails_in_restarts_and_upgrades() {
     machine(&["pg_createcluster"]);
     let rows = super::bench::rows(&["adopt", "--only", "traffic", "--rounds", "2"]);
