@@ -23,8 +23,11 @@ pub(crate) use tls::LinkTls;
 pub use tls::{LinkError, LinkIdentity};
 pub(crate) use volume_streams::VolumeStreams;
 
-/// Time for connecting with both handshakes, and for the answer to a request. A node that needs longer counts as unreachable.
+/// Time for the answer to a request, including its wait for the link. A node that needs longer counts as unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for the handshakes on an open TCP connection. It outlasts a request, so that a later one can use the link to a
+/// busy node.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes that may be sent on a stream before they are forwarded. Enough for 2 Gbit/s with a round trip of 1 ms.
 const STREAM_WINDOW: u32 = 256 << 10;
 /// The maximum of HTTP/2: only the windows of the streams limit a link, so that slow streams do not block the others.

@@ -17,7 +17,7 @@ use super::ping::until_unresponsive;
 use super::stream::{EndMarker, LinkStream};
 use super::tls::{LinkTls, to_owned};
 use super::{
-    APP, CAPACITY, CONNECT_TIMEOUT, HTTP2, IN_FLIGHT, LINK_WINDOW, MAX_STREAM_ERRORS, MAX_STREAMS, PORT, REPLICA,
+    APP, CAPACITY, HANDSHAKE_TIMEOUT, HTTP2, IN_FLIGHT, LINK_WINDOW, MAX_STREAM_ERRORS, MAX_STREAMS, PORT, REPLICA,
     STREAM_WINDOW,
 };
 use crate::apps::app::BackendAddress;
@@ -57,7 +57,7 @@ async fn accept(stream: TcpStream, tls: &LinkTls) -> std::io::Result<(Link, Opti
 }
 
 async fn serve_link(worker: Rc<IngressWorker>, stream: TcpStream, tls: LinkTls) {
-    let (mut link, certificates) = match tokio::time::timeout(CONNECT_TIMEOUT, accept(stream, &tls)).await {
+    let (mut link, certificates) = match tokio::time::timeout(HANDSHAKE_TIMEOUT, accept(stream, &tls)).await {
         Ok(Ok(link)) => link,
         Ok(Err(error)) => return tracing::warn!(%error, "rejected a link from another node"),
         Err(_) => return tracing::warn!("the handshake of a link from another node timed out"),

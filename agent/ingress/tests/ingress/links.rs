@@ -1,14 +1,16 @@
 //! Links between two ingresses: one receives the requests, the other owns the replica.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 
 use bellows_agent_core::traffic::{Protocol, TrafficPolicy};
 use bellows_ingress::{IngressConfig, LinkIdentity, ListenerRole};
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 
 use crate::http1::wait_until;
-use crate::support::{Server, TestNode, close, free_port, hold_policy, read_all, read_bytes, read_header, replica_id};
+use crate::support::{
+    Server, TEST_TIMEOUT, TestNode, close, free_port, hold_policy, read_all, read_bytes, read_header, replica_id,
+};
 
 /// A certificate authority of a cluster.
 struct Authority {
@@ -272,6 +274,46 @@ fn links_carry_raw_tcp_connections() {
     assert_eq!(read_all(&mut stream), "over there");
 }
 
+/// After an upgrade or a crash, links wait in the kernel until the next ingress has time to accept them.
+#[test]
+fn requests_share_one_handshake_that_continues_after_their_timeout() {
+    let server = Server::echo(1);
+    let (entry, _owner, address) = pair(server.port, TrafficPolicy::default(), Protocol::Http, nodes());
+    let slow_owner = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let slow_address = slow_owner.local_addr().expect("an address");
+    entry.add_remote_replica(1, 2, hold_policy(100, 1), slow_address);
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| {
+                let response = entry.get("/");
+                assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("it does not answer"), "{response}");
+            });
+        }
+    });
+
+    let (accepted, links) = std::sync::mpsc::sync_channel(100);
+    std::thread::spawn(move || {
+        for link in slow_owner.incoming().flatten() {
+            accepted.send(()).expect("sent");
+            relay(link, address);
+        }
+    });
+    entry.add_remote_replica(1, 3, TrafficPolicy::default(), slow_address);
+    let response = entry.get("/");
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+    let links = links.try_iter().count();
+    assert!(links <= 2, "2 threads have opened {links} links");
+}
+
+/// Copies bytes in both directions, in threads of their own.
+fn relay(client: TcpStream, to: SocketAddr) {
+    let server = TcpStream::connect_timeout(&to, TEST_TIMEOUT).expect("the owner listens");
+    let copy = |stream: &TcpStream| stream.try_clone().expect("a descriptor");
+    for (mut from, mut to) in [(copy(&client), copy(&server)), (server, client)] {
+        std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+    }
+}
+
 #[test]
 fn links_require_a_node_certificate_of_the_cluster() {
     let server = Server::start(1, 0, |_| panic!("the replica was connected to"));
@@ -292,7 +334,7 @@ fn links_require_a_node_certificate_of_the_cluster() {
 
 #[test(slow)]
 fn aborted_transfers_do_not_close_a_link() {
-    let send_until_closed = |mut stream: &std::net::TcpStream| {
+    let send_until_closed = |mut stream: &TcpStream| {
         while stream.write_all(&[b'u'; 256]).is_ok() {
             std::thread::yield_now();
         }
@@ -304,7 +346,7 @@ fn aborted_transfers_do_not_close_a_link() {
     });
     let (entry, _owner, address) = pair(server.port, TrafficPolicy::default(), Protocol::Tcp, nodes());
     entry.add_remote_replica(1, 2, TrafficPolicy::default(), address);
-    let exchange = |mut stream: &std::net::TcpStream, bytes: &[u8]| {
+    let exchange = |mut stream: &TcpStream, bytes: &[u8]| {
         stream.write_all(bytes).and_then(|()| stream.read_exact(&mut [0])).expect("the link is open");
     };
     let lasting = [(); 4].map(|()| entry.connect());
