@@ -113,9 +113,10 @@ impl<'a> ClusterView<'a> {
 
     /// Returns whether a replica may still write the files that a volume is to get.
     pub fn may_write_files_of(&self, key: &str, record: &VolumeRecord) -> bool {
-        self.files_for(key).is_some_and(|StoppedFolder { app, .. }| {
-            // A revision that has given the volume up has other files.
-            let current = self.model.apps.get(&app).map(|app| &app.current);
+        self.model.unsaved_folders.get(key).is_some_and(|unsaved| {
+            // A later revision that has given the volume up has other files.
+            let app = unsaved.folder.app;
+            let current = self.model.apps.get(&app).map(|app| &app.current).filter(|one| one.number > unsaved.revision);
             let without = current.filter(|current| !mounts_volume(&current.spec, key)).map(|current| current.number);
             let has_allowances = || self.state.apps.get(&app).is_some_and(|status| !status.allowances.is_empty());
             self.replicas_of(app).any(|(_, replica)| replica.node == record.node && Some(replica.revision) != without)

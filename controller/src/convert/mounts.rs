@@ -7,7 +7,7 @@ use bellows_core::model::secrets::SecretVersion;
 use bellows_core::model::volumes::{LastBackup, UnsavedFolder, VolumeFile, VolumeRecord};
 use bellows_proto::log::{self as wire, StoredSecret, StoredVolume};
 use bellows_types::volume::StoppedFolder;
-use bellows_types::{AppId, Bytes, NodeId, Timestamp, VolumeGeneration, VolumeId};
+use bellows_types::{AppId, Bytes, NodeId, RevisionNumber, Timestamp, VolumeGeneration, VolumeId};
 
 type Secrets = BTreeMap<String, Vec<SecretVersion>>;
 
@@ -59,13 +59,13 @@ pub(crate) fn volume_from_log(stored: StoredVolume) -> (String, Option<VolumeRec
 }
 
 pub(super) fn unsaved_to_log((key, unsaved): (&String, &UnsavedFolder)) -> (String, wire::UnsavedFolder) {
-    let UnsavedFolder { folder: StoppedFolder { app, path }, size } = unsaved.clone();
-    (key.clone(), wire::UnsavedFolder { app: app.0, path, size_bytes: size.0 })
+    let UnsavedFolder { folder: StoppedFolder { app, path }, size, revision } = unsaved.clone();
+    (key.clone(), wire::UnsavedFolder { app: app.0, path, size_bytes: size.0, revision: revision.0 })
 }
 
 pub(super) fn unsaved_from_log((key, stored): (String, wire::UnsavedFolder)) -> (String, UnsavedFolder) {
     let folder = StoppedFolder { app: AppId(stored.app), path: stored.path };
-    (key, UnsavedFolder { folder, size: Bytes(stored.size_bytes) })
+    (key, UnsavedFolder { folder, size: Bytes(stored.size_bytes), revision: RevisionNumber(stored.revision) })
 }
 
 pub(super) fn volumes_to_log(volumes: &BTreeMap<String, VolumeRecord>) -> Vec<StoredVolume> {

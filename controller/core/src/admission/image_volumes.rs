@@ -284,8 +284,7 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
             }
         }
     });
-    let volumes =
-        needed.into_iter().map(|(key, mount)| (key, (node, UnsavedFolder::of(app.id, spec, mount)))).collect();
+    let volumes = needed.into_iter().map(|(key, mount)| (key, (node, UnsavedFolder::of(app, spec, mount)))).collect();
     Ok(Some(KeptFiles { app: app.id, generation: app.generation, revisions, volumes }))
 }
 

@@ -43,7 +43,7 @@ pub(super) fn complete(
     let revisions = completed_revisions(view, app, |spec| *spec = completed(view, spec, &missing, is_single));
     let spec = completed(view, &app.current.spec, &missing, is_single);
     let nodes = place_volumes(view, app, &spec)?;
-    let placed = |(key, mount)| nodes.get(&key).map(|node| (key, (*node, UnsavedFolder::of(id, &spec, mount))));
+    let placed = |(key, mount)| nodes.get(&key).map(|node| (key, (*node, UnsavedFolder::of(app, &spec, mount))));
     let volumes = volume_keys(&spec).zip(spec.volumes()).filter_map(placed).collect();
     Ok(Change::KeepFiles(KeptFiles { app: id, generation, revisions, volumes }).into())
 }

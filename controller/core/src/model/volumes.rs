@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bellows_types::app::mounts::VolumeMount;
 use bellows_types::volume::{StoppedFolder, VolumeLabel};
-use bellows_types::{AppId, AppSpec, Bytes, Millis, NodeId, Timestamp, VolumeGeneration, VolumeId};
+use bellows_types::{AppSpec, Bytes, Millis, NodeId, RevisionNumber, Timestamp, VolumeGeneration, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::{App, Model, object_key, split_key, with_tenant_flag};
@@ -30,11 +30,14 @@ pub struct UnsavedFolder {
     pub folder: StoppedFolder,
     /// Of the volume, if no app declares one.
     pub size: Bytes,
+    /// The app's newest revision when the volume was added. The revision that mounts it may come in the next entry.
+    pub revision: RevisionNumber,
 }
 
 impl UnsavedFolder {
-    pub fn of(app: AppId, spec: &AppSpec, mount: &VolumeMount) -> Self {
-        Self { folder: StoppedFolder { app, path: mount.path.clone() }, size: spec.volume_size(&mount.name) }
+    pub fn of(app: &App, spec: &AppSpec, mount: &VolumeMount) -> Self {
+        let folder = StoppedFolder { app: app.id, path: mount.path.clone() };
+        Self { folder, size: spec.volume_size(&mount.name), revision: app.current.number }
     }
 }
 

@@ -479,3 +479,18 @@ fn on_a_new_server_the_volume_for_an_image_leaves_room_for_those_of_the_backup()
     refuse(&mut cluster, request, "may need that disk space first");
     assert_eq!(cluster.running(app), []);
 }
+
+#[test]
+fn a_folder_that_was_disposable_becomes_a_volume_only_after_its_replica_has_stopped() {
+    for replicas in [1, 2] {
+        let mut cluster = cluster();
+        let disposable = AppSpec { disposable: vec!["/data".to_owned()], ..app("db", replicas) };
+        deploy(&mut cluster, with_folders(disposable, &["/data"]));
+        deploy(&mut cluster, scale("db", 1));
+
+        cluster.accept(with_folders(app("db", 1), &["/data"]));
+        assert!(cluster.tasks.is_empty(), "{:?}", cluster.tasks);
+        cluster.run(A_WHILE);
+        assert_eq!(create_volume(&mut cluster).1.map(|folder| folder.path).as_deref(), Some("/data"));
+    }
+}

@@ -78,7 +78,8 @@ fn kept_files() -> impl Strategy<Value = Change> {
     let declaration = (spec(), digest()).prop_map(|(spec, digest)| AppDeclaration { spec, digest, expected: None });
     let revisions = btree_map(any::<u32>().prop_map(RevisionNumber), declaration, 0..2);
     let volume = (any::<(u32, u32, u64)>(), word()).prop_map(|((node, app, size), path)| {
-        (NodeId(node), UnsavedFolder { folder: volume::StoppedFolder { app: AppId(app), path }, size: Bytes(size) })
+        let folder = volume::StoppedFolder { app: AppId(app), path };
+        (NodeId(node), UnsavedFolder { folder, size: Bytes(size), revision: RevisionNumber(node ^ app) })
     });
     let volumes = btree_map(word(), volume, 0..3);
     (any::<(u32, u64)>(), revisions, volumes).prop_map(|((app, generation), revisions, volumes)| {
@@ -433,7 +434,7 @@ proptest! {
 fn the_last_backup_and_successors_are_restored() {
     let backup = bellows_core::model::volumes::LastBackup { at: Timestamp(7), volumes: ["a/b".to_owned()].into() };
     let folder = volume::StoppedFolder { app: AppId(3), path: "/data".to_owned() };
-    let unsaved = UnsavedFolder { folder, size: Bytes(5) };
+    let unsaved = UnsavedFolder { folder, size: Bytes(5), revision: RevisionNumber(3) };
     let with_backup =
         Model { last_backup: Some(backup), unsaved_folders: [("a/c".to_owned(), unsaved)].into(), ..Model::default() };
     for model in [with_backup, Model { successors: [(NodeId(1), NodeId(2))].into(), ..Model::default() }] {

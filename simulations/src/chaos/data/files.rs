@@ -1,6 +1,7 @@
 //! The workload `Files`: services that write into their own layer, and an operator who stops them in every way.
 //!
-//! Some have a `VOLUME` but no volume, as an earlier release has stored them. The others follow Docker.
+//! Some have a `VOLUME` but no volume, as an earlier release has stored them, or until their next file, which no
+//! longer calls that folder disposable. The others follow Docker.
 
 use bellows_core::input::{AppRequest, ImageFacts, Request};
 use bellows_core::model::App;
@@ -27,7 +28,7 @@ fn spec(name: String, revision: u32) -> AppSpec {
 
 fn completion(app: &App) -> Option<Request> {
     let spec = &app.current.spec;
-    let is_stored = spec.template.like_docker.is_none() && spec.volumes().is_empty();
+    let is_stored = spec.template.like_docker.is_none() && !spec.declares_folder(FOLDER);
     let folders = vec![FOLDER.to_owned()];
     is_stored.then_some(Request::CompleteStoredApp { app: app.id, generation: app.generation, folders })
 }
@@ -51,7 +52,9 @@ impl Simulation {
                 self.submit(Request::apply([spec(name, self.data.revision)]));
             }
             (5..15, _) if apps.len() < MAX_STORED_APPS => {
-                self.submit(Request::apply([spec(format!("stored-{}", self.data.revision), self.data.revision)]));
+                let mut stored = spec(format!("stored-{}", self.data.revision), self.data.revision);
+                stored.disposable.extend(self.data.revision.is_multiple_of(3).then(|| FOLDER.to_owned()));
+                self.submit(Request::apply([stored]));
             }
             (15..19, _) if !self.uncordon() => {
                 let node = self.random_node();

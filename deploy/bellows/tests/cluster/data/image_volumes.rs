@@ -42,5 +42,11 @@ fn its_data_outlasts_rollouts_and_hides_no_files_of_a_new_image() {
     assert_eq!(shell(cli, "wiki", read), "one-page-b");
     cli.apply(&format!("{WIKI}disposable: [/www]\nreplicas: 2\n"), &["--wait"]);
     until_prints(cli, "wiki", read, "two-b");
+
+    // A new volume takes over the files that were disposable so far.
+    cli.json(&["scale", "wiki", "1", "--wait"]);
+    assert_eq!(shell(cli, "wiki", "echo -n late- >/www/page"), "");
+    cli.apply(&format!("{WIKI}replicas: 1\nvolumes: [{{name: pages, path: /www, size: 64Mi}}]\n"), &["--wait"]);
+    assert_eq!(shell(cli, "wiki", read), "two-late-b");
     cluster.end();
 }
