@@ -157,6 +157,9 @@ fn complete(
         replica_counts::keep_scaled(&ctx.view, spec)?;
     }
     super::folder_volumes::drop_unneeded_sources(ctx.view.model, spec);
+    if app.image_volumes.is_some() {
+        projects::keep_shared(ctx.view.model, spec);
+    }
     choose_protocols(&ctx.view, spec, &app.ports_without_protocol);
     super::image_volumes::check_assumed_sharing(ctx.view.model, spec, &app.image.folders, &app.assumed_shared)?;
     let kept = super::image_volumes::complete(&ctx.view, spec, &app.image.folders, app.image_volumes.as_ref())?;

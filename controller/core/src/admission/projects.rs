@@ -45,6 +45,20 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
     })
 }
 
+/// Leaves a volume shared that a Compose service no longer shares in its file. The other service uses it until its own
+/// rollout is complete, or for good if it has only left the file.
+pub(super) fn keep_shared(model: &Model, spec: &mut AppSpec) {
+    let before = model.app_named(spec).map(|app| &app.current.spec);
+    let Some(before) = before.filter(|before| before.most_replicas() <= 1 && before.template.project.is_some()) else {
+        return;
+    };
+    for mount in spec.template.main.mounts.volumes.iter_mut().filter(|mount| !mount.shared) {
+        mount.shared = before.volumes().iter().any(|old| old.name == mount.name && old.shared);
+        // Its replicas must still not run at the same time.
+        spec.release.recreates |= mount.shared && (before.release.recreates || !mount.read_only);
+    }
+}
+
 /// Refuses to drop the files outside a service's volumes only because its file has got `x-bellows`, which Docker ignores.
 ///
 /// Several replicas cannot share those files, so a file that allows them gets a notice.

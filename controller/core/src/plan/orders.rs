@@ -28,7 +28,11 @@ fn complete(view: &ClusterView<'_>, order: PendingOrder) -> Order {
             let predecessor = super::docker::predecessor(view, replica);
             let declared = view.model.apps.get(&app).and_then(|declared| declared.newest_like(revision));
             let measured_memory = declared.map(|revision| memory_by_peak(view, app, revision)).unwrap_or_default();
-            let is_untried = view.model.apps.get(&app).is_some_and(|one| one.has_untried_source(revision));
+            // After an earlier start has run, the last good revision does not return.
+            let is_first_start =
+                view.state.apps.get(&app).and_then(|one| one.release.starts).is_none_or(|count| count <= 1);
+            let is_untried =
+                is_first_start && view.model.apps.get(&app).is_some_and(|one| one.has_untried_source(revision));
             let action = OrderAction::Start { app, revision, digest, predecessor, measured_memory, is_untried };
             Order { sequence, replica: replica.id, action, reason: placement_reason(view, replica) }
         }

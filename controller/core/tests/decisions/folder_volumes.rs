@@ -1,5 +1,6 @@
 //! Changes of a Compose service that could cost what it has written: into a mounted folder, or outside its volumes.
 
+use bellows_core::input::{AppRequest, Request};
 use bellows_core::model::command::Outcome;
 use bellows_types::app::files::{DeclaredContent, DeclaredEntry};
 use bellows_types::app::mounts::{FileMount, OnConflict, VolumeMount};
@@ -118,5 +119,33 @@ fn a_run_writes_to_a_declared_volume_or_fails_to_write() {
         let paths = run.current.spec.template.main.mounts.paths();
         let field = if project.is_some() { "volumes[0].path" } else { "files[0].path" };
         assert_eq!(paths, [(field.to_owned(), "/db")]);
+    }
+}
+
+#[test]
+fn a_service_can_stop_sharing_a_volume_in_one_step() {
+    let service = |name: &str, shared: Option<bool>| {
+        let mut spec = app(name, 1).with_template(|template| template.project = Some("shop".to_owned()));
+        let mount =
+            |shared| VolumeMount { name: "db".to_owned(), path: "/db".to_owned(), shared, ..Default::default() };
+        shared.into_iter().for_each(|shared| spec.add_volume(mount(shared), Bytes(1 << 30)));
+        spec.release.recreates = shared == Some(true);
+        AppRequest { image_volumes: Some(Default::default()), ..spec.into() }
+    };
+    let project = |services: [AppRequest; 2]| {
+        let mut request = apply(app("web", 1));
+        if let Request::Apply { apps, .. } = &mut request {
+            *apps = services.into();
+        }
+        request
+    };
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, project([service("web", Some(true)), service("worker", Some(true))]));
+    create_volume(&mut cluster);
+
+    let generation = cluster.generation("web");
+    for _ in 0..2 {
+        change(&mut cluster, project([service("web", Some(false)), service("worker", None)]));
+        assert_eq!((cluster.generation("web"), current(&cluster, "worker").volumes()), (generation, &[][..]));
     }
 }
