@@ -9,7 +9,7 @@ use super::defaults::{choose_protocols, with_defaults};
 use super::nodes_for_volumes::VolumePlanner;
 use super::ports::PortCheck;
 use super::project_secrets::RequestedSecrets;
-use super::rollbacks::RestoredSpec;
+use super::rollbacks::{self, RestoredSpec};
 use super::{
     AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, architectures, certificates, image_defaults,
     projects, relations, replica_counts, signals, volume_groups,
@@ -84,58 +84,99 @@ pub(super) fn apply(
 }
 
 /// Restarts an app, or returns to a revision. Both keep a number of replicas that `bellows scale` has set.
+///
+/// A volume has one version of the folder that it follows, so the apps that share that folder roll back together.
 pub(super) fn revise(
     ctx: &AdmissionContext<'_>,
     app: &App,
     roll_back_to: Option<u32>,
     folders: &BTreeMap<String, Vec<String>>,
 ) -> Result<AdmittedRequest, Refusal> {
-    let (history, current) = (app.history(), &*app.current.spec);
-    let spec = match roll_back_to {
-        None => Some(current.clone().with_template(|template| template.restarts = current.template.restarts + 1)),
-        Some(0) => history
-            .iter()
-            .filter(|old| *old.spec != *current)
-            .min_by_key(|old| !old.proven)
-            .map(|old| *old.spec.clone()),
-        Some(number) => history.iter().find(|old| old.number.0 == number).map(|old| *old.spec.clone()),
-    };
-    let name = &current.name;
-    let mut spec = spec.ok_or_else(|| {
-        Refusal::NotFound(format!(
-            "app {name} has no such earlier revision; `bellows history {name}` lists the kept ones"
-        ))
-    })?;
-    if let Some(key) = volume_keys(&spec).find(|key| !ctx.view.model.volumes.contains_key(key)) {
+    let current = &*app.current.spec;
+    let target = roll_back_to.map(|number| rollbacks::target(app, number)).transpose()?;
+    let restarted = || current.clone().with_template(|template| template.restarts = current.template.restarts + 1);
+    let spec = target.map_or_else(restarted, |target| *target.spec.clone());
+    let mut own = revised(ctx, app, spec, target.is_some(), folders)?;
+
+    let others = target.map(|target| rollbacks::with_same_folder(&ctx.view, app, target)).unwrap_or_default();
+    if let Some(target) = target.filter(|_| roll_back_to == Some(0) && !others.is_empty()) {
+        rollbacks::check_not_undone(app, target)?;
+    }
+    let mut all = Vec::new();
+    for (other, earlier) in others {
+        let name = &other.current.spec.name;
+        let restored = earlier.ok_or_else(|| Refusal::NotFound("it has no revision from that time".to_owned()));
+        let restored = restored.and_then(|earlier| {
+            super::permissions::check_apply(ctx, &earlier.spec)?;
+            revised(ctx, other, *earlier.spec.clone(), true, folders)
+        });
+        own.notices.push(match restored.map(|restored| all.push(restored)) {
+            Ok(()) => format!("app {name} mounts the same folder, and rolls back too"),
+            Err(refusal) => {
+                format!("app {name} mounts the same folder, and may write its newer files again: {refusal}")
+            }
+        });
+    }
+    // The answer is about the last app.
+    let notices = std::mem::take(&mut own.notices);
+    all.push(own);
+
+    let is_rollback = roll_back_to.is_some() && ctx.view.model.group.stores_new_data();
+    let kept_files = all.iter_mut().filter_map(|one| one.kept.take()).collect();
+    let terms = ReleaseTerms { is_rollback, kept_files, ..ReleaseTerms::default() };
+    let declared = all.into_iter().map(|one| one.declaration).collect();
+    let mut admitted = release(ctx, declared, terms, revise_fingerprint(&current.tenant, &current.name, roll_back_to))?;
+    admitted.apps.last_mut().into_iter().for_each(|app| app.notices.extend(notices.iter().cloned()));
+    Ok(admitted)
+}
+
+/// The part of a restart or a rollback for one app.
+struct RevisedApp {
+    declaration: AppDeclaration,
+    kept: Option<KeptFiles>,
+    notices: Vec<String>,
+}
+
+fn revised(
+    ctx: &AdmissionContext<'_>,
+    app: &App,
+    mut spec: AppSpec,
+    is_rollback: bool,
+    folders: &BTreeMap<String, Vec<String>>,
+) -> Result<RevisedApp, Refusal> {
+    let (view, current) = (&ctx.view, &*app.current.spec);
+    if let Some(key) = volume_keys(&spec).find(|key| !view.model.volumes.contains_key(key)) {
         return Err(Refusal::Conflict(format!(
             "that revision uses volume {key}, which no longer exists; run {} first, or apply a file to get an empty one",
             restore_command(&key)
         )));
     }
-    let folders = folders.get(&spec.template.main.image_digest).filter(|_| ctx.view.model.group.stores_new_data());
+    let folders = folders.get(&spec.template.main.image_digest).filter(|_| view.model.group.stores_new_data());
     super::folder_volumes::keep_in_rollback(current, &mut spec);
-    let kept = super::image_volumes::keep_in_rollback(&ctx.view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
+    if volume_keys(current).any(|key| view.volume_users(&key).any(|user| user.id != app.id && user.run.is_none())) {
+        projects::keep_shared(view.model, &mut spec);
+    }
+    let kept = super::image_volumes::keep_in_rollback(view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
     replace_despite_kept_files(&mut spec, kept.as_ref());
     super::migrate::keep_layer(&mut spec, Some(app));
     check_permitted(ctx, &spec)?;
-    roll_back_to.map_or(Ok(()), |_| check_packed_files(ctx, &spec, &[]))?;
-    if let Some(problem) = ctx.view.model.lost_secrets(&spec).next() {
+    if is_rollback {
+        check_packed_files(ctx, &spec, &[])?;
+    }
+    if let Some(problem) = view.model.lost_secrets(&spec).next() {
         return Err(Refusal::Conflict(problem));
     }
-    let (spec, omissions) = if roll_back_to.is_some() {
-        let mut restored = RestoredSpec::of(&ctx.view, app, &spec);
+
+    let mut notices = Vec::new();
+    let spec = if is_rollback {
+        let mut restored = RestoredSpec::of(view, app, &spec);
         restored.limit_to_requester(ctx);
-        let omissions = restored.omissions();
-        (restored.spec, omissions)
+        notices.extend(restored.omissions().map(|text| format!("it rolls back {text}")));
+        restored.spec
     } else {
-        (app.with_wanted(spec), None)
+        app.with_wanted(spec)
     };
-    let declared = declaration(&ctx.view, spec, Some(app.generation));
-    let is_rollback = roll_back_to.is_some() && ctx.view.model.group.stores_new_data();
-    let terms = ReleaseTerms { is_rollback, kept_files: Vec::from_iter(kept), ..ReleaseTerms::default() };
-    let mut admitted = release(ctx, vec![declared], terms, revise_fingerprint(&current.tenant, name, roll_back_to))?;
-    admitted.apps[0].notices.extend(omissions.map(|text| format!("it rolls back {text}")));
-    Ok(admitted)
+    Ok(RevisedApp { declaration: declaration(view, spec, Some(app.generation)), kept, notices })
 }
 
 pub(super) fn revise_fingerprint(tenant: &str, name: &str, roll_back_to: Option<u32>) -> u64 {

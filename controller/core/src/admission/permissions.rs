@@ -36,6 +36,12 @@ pub(super) fn check(ctx: &AdmissionContext<'_>, request: &Request) -> Result<(),
     }
 }
 
+/// Checks that the requester may change an app that its request does not name.
+pub(super) fn check_apply(ctx: &AdmissionContext<'_>, spec: &AppSpec) -> Result<(), Refusal> {
+    let (tenant, name) = (spec.tenant.clone(), spec.name.clone());
+    check(ctx, &Request::Revise { tenant, name, roll_back_to: None, folders: Default::default() })
+}
+
 fn is_join(request: &Request) -> bool {
     match request {
         Request::Access(change) => matches!(**change, AccessChange::JoinOnce { .. }),

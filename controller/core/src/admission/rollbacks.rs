@@ -1,13 +1,87 @@
 //! Decides what a rollback restores, by command or by `rollback_after`. It undoes a release, and nothing that has happened since.
 
+use std::collections::BTreeMap;
+
 use bellows_types::AppSpec;
 use bellows_types::app::Scale;
+use bellows_types::app::mounts::{FileMount, VolumeMount};
 
 use super::ports::split_taken_routes;
 use super::{AdmissionContext, permissions};
 use crate::context::ClusterView;
 use crate::model::apply::check_replicas;
-use crate::model::{App, callers};
+use crate::model::command::Refusal;
+use crate::model::volumes::volume_keys;
+use crate::model::{App, Revision, callers};
+
+/// Returns the revision with this number. 0 means the newest other one, and one that has worked if there is any.
+pub(super) fn target(app: &App, number: u32) -> Result<&Revision, Refusal> {
+    let mut history = app.history().into_iter();
+    let found = match number {
+        0 => history.filter(|old| old.spec != app.current.spec).min_by_key(|old| !old.proven),
+        _ => history.find(|old| old.number.0 == number),
+    };
+    let name = &app.current.spec.name;
+    found.ok_or_else(|| {
+        Refusal::NotFound(format!(
+            "app {name} has no such earlier revision; `bellows history {name}` lists the kept ones"
+        ))
+    })
+}
+
+/// Returns the other apps that would keep the newer files of a folder whose earlier ones `target` brings back.
+///
+/// Each comes with the last revision that it had while `target` was current.
+pub(super) fn with_same_folder<'a>(
+    view: &ClusterView<'a>,
+    app: &App,
+    target: &Revision,
+) -> Vec<(&'a App, Option<&'a Revision>)> {
+    let current = &app.current.spec;
+    let successor = app.history().into_iter().rfind(|later| later.number > target.number).unwrap_or(&app.current);
+    let mut found = BTreeMap::new();
+    for (key, VolumeMount { name, .. }) in volume_keys(current).zip(current.volumes()) {
+        if source_of(&target.spec, name).is_none_or(|earlier| Some(earlier) == source_of(current, name)) {
+            continue;
+        }
+        for other in view.model.volume_users(&key).filter(|other| other.id != app.id && other.run.is_none()) {
+            let earlier = other.history().into_iter().find(|old| old.at < successor.at);
+            let present = source_of(&other.current.spec, name);
+            if present.is_some() && present != earlier.and_then(|old| source_of(&old.spec, name)) {
+                found.insert(other.id, (other, earlier));
+            }
+        }
+    }
+    found.into_values().collect()
+}
+
+/// Keeps an operator who rolls back each app of a folder in turn from undoing the first rollback with the second.
+pub(super) fn check_not_undone(app: &App, target: &Revision) -> Result<(), Refusal> {
+    let is_restored = |old: &&Revision| old.number < target.number && old.spec.runs_same(&app.current.spec);
+    let Some(restored) = app.history().into_iter().find(is_restored) else { return Ok(()) };
+    Err(Refusal::Conflict(format!(
+        "app {} is back at revision {} already, with the apps that mount the same folder. To bring revision {number} \
+         back for all of them, add `--to {number}`",
+        app.current.spec.name,
+        restored.number,
+        number = target.number,
+    )))
+}
+
+/// What a volume follows.
+#[derive(PartialEq)]
+enum VolumeSource<'a> {
+    Folder(&'a FileMount),
+    /// By its digest.
+    Image(&'a str),
+}
+
+fn source_of<'a>(spec: &'a AppSpec, volume: &str) -> Option<VolumeSource<'a>> {
+    let main = &spec.template.main;
+    let mount = spec.volumes().iter().find(|mount| mount.name == volume && main.mounts.has_source(mount))?;
+    let folder = main.mounts.files.iter().find(|file| file.path == mount.path);
+    Some(folder.map_or(VolumeSource::Image(&main.image_digest), VolumeSource::Folder))
+}
 
 /// An earlier spec, as far as it is allowed now.
 pub(crate) struct RestoredSpec {

@@ -472,3 +472,27 @@ fn a_source_destroys_no_file() {
     assert_eq!(shell(cli, "shop-web", list), "index media upload media/new media/old /db/row\npage.deleted\n");
     project.cluster.end();
 }
+
+#[test]
+fn a_rollback_after_a_failed_migration_restores_the_shared_folder() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let service = |more: &str| format!("{{image: busybox, init: true, volumes: [./app:/app], {more}}}");
+    let migrate = service("command: busybox grep good /app/code");
+    let web = service("command: sleep 999, depends_on: {migrate: {condition: service_completed_successfully}}");
+    let volumes = "{dir-app: {x-bellows: {size: 16Mi}}}";
+    project.write(
+        "compose.yaml",
+        &format!("{{name: shop, services: {{migrate: {migrate}, web: {web}}}, volumes: {volumes}}}"),
+    );
+    project.write("app/code", "good");
+    project.must("apply -f . --wait");
+    project.write("app/code", "bad");
+    assert!(!project.command("apply -f . --wait").output().expect("it was built").status.success());
+
+    project.must("rollback shop-web --wait");
+    project.must("wait shop-migrate");
+    project.cluster.dev.cli.fails(&["rollback", "shop-migrate"], "is back at revision 1 already");
+    assert_eq!(shell(&project.cluster.dev.cli, "shop-web", "busybox cat /app/code"), "good");
+    project.cluster.end();
+}
