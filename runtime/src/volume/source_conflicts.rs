@@ -1,7 +1,8 @@
 //! Decides which changes of a source a volume gets. A change that may cost the only copy of a file is a conflict.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bellows_types::app::files::is_placeholder;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
@@ -18,13 +19,15 @@ pub enum ConflictRule {
     Keep,
     /// The source's change is made.
     Replace,
-    /// For a start that must not fail, as in a rollback: the source gets back only the files that it has written.
+    /// For a start that must not fail, as in a rollback: as `Keep`, but it undoes what `Replace` has written.
     Restore,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Write,
+    /// The change is made despite a conflict.
+    Replace,
     /// The change needs no write.
     Leave,
     /// The volume's version stays, and counts as a file that a container has created.
@@ -61,7 +64,7 @@ impl IgnoredPaths {
         !self.covers_all && self.has(Path::new(path), is_folder)
     }
 
-    fn has(&self, path: &Path, is_folder: bool) -> bool {
+    pub fn has(&self, path: &Path, is_folder: bool) -> bool {
         self.matcher.matched_path_or_any_parents(path, is_folder).is_ignore()
     }
 }
@@ -79,7 +82,10 @@ pub(super) fn judge(write: &PlannedWrite<'_>, found: &str, ignored: &IgnoredPath
         let was_never_used = old.content == ABSENT && is_untouched;
         if found == ABSENT || is_new {
             return Verdict::Leave;
-        } else if found == FOLDER || was_never_used || (is_untouched && !was_created && !is_ignored) {
+        } else if found == FOLDER
+            || was_never_used
+            || (is_untouched && !was_created && !is_ignored && !old.was_untracked)
+        {
             return Verdict::Write;
         }
     } else if old.content == *content && !is_untouched {
@@ -95,15 +101,27 @@ pub(super) fn judge(write: &PlannedWrite<'_>, found: &str, ignored: &IgnoredPath
 
     match rule {
         ConflictRule::Stop => Verdict::Conflict,
-        ConflictRule::Replace => Verdict::Write,
-        ConflictRule::Restore if !was_created && (content != ABSENT || !is_ignored) => Verdict::Write,
+        ConflictRule::Replace => Verdict::Replace,
+        // The release that is rolled back has added it before its author has committed it.
+        ConflictRule::Restore if is_untouched && !was_created && !is_ignored => Verdict::Write,
+        ConflictRule::Restore if old.has_replaced && !was_created => Verdict::Replace,
         ConflictRule::Restore | ConflictRule::Keep => Verdict::LeaveToContainer,
     }
 }
 
+/// Returns the top folder that the source has deleted around each kept file. Half a plugin would break its host.
+pub(super) fn kept_folders(writes: &[(PlannedWrite<'_>, Verdict)]) -> BTreeSet<PathBuf> {
+    let deletions = || writes.iter().filter(|(write, _)| write.content == ABSENT);
+    let deleted: BTreeSet<&Path> = deletions().map(|(write, _)| Path::new(&write.path)).collect();
+    let kept = deletions().filter(|(_, verdict)| *verdict == Verdict::LeaveToContainer);
+    let tops = kept
+        .filter_map(|(write, _)| Path::new(&write.path).ancestors().take_while(|path| deleted.contains(path)).last());
+    tops.map(Path::to_owned).collect()
+}
+
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{Conflict, Leave, LeaveToContainer, Write};
+    use super::Verdict::{Conflict, Leave, LeaveToContainer, Replace, Write};
     use super::*;
     use crate::volume::source_manifest::WrittenEntry;
 
@@ -116,7 +134,7 @@ mod tests {
         let write = PlannedWrite { entry: None, path: "sub/file".to_owned(), content: new.to_owned(), old };
         let verdict = |rule| judge(&write, found, &ignored, rule);
         let chosen = if verdict(ConflictRule::Stop) == Conflict {
-            [LeaveToContainer, Write]
+            [LeaveToContainer, Replace]
         } else {
             [verdict(ConflictRule::Stop); 2]
         };
@@ -135,8 +153,8 @@ mod tests {
             (TRACKED, ["old", "new", ABSENT], false, [Write; 2]),
             (TRACKED, ["old", ABSENT, "old"], false, [Write; 2]),
             (TRACKED, ["old", "old", "own"], false, [Leave; 2]),
-            (TRACKED, ["old", "new", "own"], false, [Conflict, Write]),
-            (TRACKED, ["old", ABSENT, "own"], false, [Conflict, Write]),
+            (TRACKED, ["old", "new", "own"], false, [Conflict, LeaveToContainer]),
+            (TRACKED, ["old", ABSENT, "own"], false, [Conflict, LeaveToContainer]),
             (TRACKED, [ABSENT, "new", "own"], false, [Conflict, LeaveToContainer]),
             (TRACKED, [ABSENT, FOLDER, "own"], false, [Conflict, LeaveToContainer]),
             // The author copies a file of the container into the source, and then edits or deletes it.
@@ -147,7 +165,7 @@ mod tests {
             (IGNORED, [ABSENT, "new", "own"], false, [LeaveToContainer; 2]),
             (IGNORED, ["old", "new", "own"], true, [LeaveToContainer; 2]),
             (IGNORED, ["own", "new", "own"], true, [Conflict, LeaveToContainer]),
-            (IGNORED, ["old", "new", "own"], false, [Conflict, Write]),
+            (IGNORED, ["old", "new", "own"], false, [Conflict, LeaveToContainer]),
             (ALL_IGNORED, ["old", "new", "old"], false, [Write; 2]),
             (ALL_IGNORED, ["old", ABSENT, "old"], false, [Conflict, LeaveToContainer]),
             (ALL_IGNORED, [ABSENT, "new", "own"], false, [Conflict, LeaveToContainer]),

@@ -10,6 +10,7 @@
 //!
 //! Containers may use the volume meanwhile, and this runs as the host's root. It therefore follows no link in the volume.
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -23,7 +24,7 @@ use rustix::io::Errno;
 use super::OpenVolume;
 use super::deleted_files::DeletedFiles;
 use super::populate::{PopulateLock, is_empty, open_folder, path_of};
-use super::source_conflicts::{ConflictRule, IgnoredPaths, Verdict, judge};
+use super::source_conflicts::{ConflictRule, IgnoredPaths, Verdict, judge, kept_folders};
 use super::source_folder::{SourceEntry, SourceFolder, checksum};
 use super::source_manifest::{ABSENT, FOLDER, MANIFEST_PREFIX, Manifest, PlannedWrite, is_manifest};
 use crate::mounted_folder::{self, set_attributes};
@@ -71,21 +72,23 @@ impl OpenVolume {
             writes.clear();
         }
 
-        let mut accepted = Vec::new();
-        let mut conflicts = Vec::new();
-        for write in writes {
+        let judged = writes.into_iter().map(|write| {
             let verdict = judge(&write, &self.found_at(&write.path, &before)?, &ignored, update.rule);
             manifest.note(&write, verdict);
-            match verdict {
-                Verdict::Write => accepted.push(write),
-                Verdict::Conflict => conflicts.push(write.path),
-                Verdict::Leave | Verdict::LeaveToContainer => {}
-            }
-        }
+            Ok((write, verdict))
+        });
+        let judged = judged.collect::<io::Result<Vec<_>>>()?;
+        let conflicts = judged.iter().filter(|(_, verdict)| *verdict == Verdict::Conflict);
+        let conflicts: BTreeSet<String> = conflicts.map(|(write, _)| write.path.clone()).collect();
         if !conflicts.is_empty() {
-            conflicts.sort();
-            return Ok(conflicts);
+            return Ok(Vec::from_iter(conflicts));
         }
+        let kept = kept_folders(&judged);
+        let is_accepted = |(write, verdict): &(PlannedWrite<'_>, Verdict)| {
+            matches!(verdict, Verdict::Write | Verdict::Replace)
+                && !Path::new(&write.path).ancestors().any(|path| kept.contains(path))
+        };
+        let accepted: Vec<_> = judged.into_iter().filter(is_accepted).map(|(write, _)| write).collect();
 
         self.set_owner(&before, app, listing.owner.unwrap_or(update.owner))?;
         if !accepted.is_empty() {

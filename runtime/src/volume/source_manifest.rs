@@ -33,6 +33,12 @@ pub(super) struct WrittenEntry {
     /// No update has written the file that the volume has there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_of_container: bool,
+    /// The last write has replaced the version of a container, by the author's choice.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_replaced: bool,
+    /// Git did not track it when a source last had it. Another checkout then lacks it, and may not know of it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_untracked: bool,
     /// The content that an unfinished update may have given it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
@@ -76,7 +82,9 @@ impl Manifest {
             let absent = || WrittenEntry { content: ABSENT.to_owned(), ..WrittenEntry::default() };
             let mut old = left.remove(&path).unwrap_or_else(absent);
             old.apps.insert(app.to_owned());
-            let new = WrittenEntry { content: entry.content()?, mode: entry.mode, next: None, ..old.clone() };
+            let was_untracked = ignored.has(&entry.path, entry.is_folder());
+            let new =
+                WrittenEntry { content: entry.content()?, mode: entry.mode, next: None, was_untracked, ..old.clone() };
             if (&old.content, old.mode, &old.next) != (&new.content, new.mode, &None) {
                 writes.push(PlannedWrite { entry: Some(entry), path: path.clone(), content: new.content.clone(), old });
             }
@@ -101,7 +109,10 @@ impl Manifest {
     pub fn note(&mut self, write: &PlannedWrite<'_>, verdict: Verdict) {
         let Some(entry) = self.entries.get_mut(&write.path) else { return };
         match verdict {
-            Verdict::Write => entry.is_of_container = false,
+            Verdict::Write | Verdict::Replace => {
+                entry.is_of_container = false;
+                entry.has_replaced = verdict == Verdict::Replace;
+            }
             Verdict::LeaveToContainer => entry.is_of_container = true,
             Verdict::Leave | Verdict::Conflict => {}
         }

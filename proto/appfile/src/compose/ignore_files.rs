@@ -1,6 +1,7 @@
 //! Reads `.gitignore` and `.dockerignore` as lists of patterns that start at one folder. Later patterns win.
 
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::{fs, io};
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
@@ -10,7 +11,7 @@ use crate::saved_text;
 /// Matches all that a folder has.
 pub const ALL: &str = "/**";
 
-/// Returns what git ignores in `source`. The result does not depend on where the repository is checked out.
+/// Returns what git does not track in `source`. The result does not depend on where the repository is checked out.
 pub fn of_git(source: &Path) -> io::Result<Vec<String>> {
     let source = source.canonicalize()?;
     let above = source.ancestors().take_while(|folder| !folder.join(".git").exists()).filter_map(Path::parent);
@@ -30,11 +31,29 @@ pub fn of_git(source: &Path) -> io::Result<Vec<String>> {
     }
 
     for folder in folders_of_git(&source) {
-        let within = folder.strip_prefix(&source).unwrap_or(&folder).to_string_lossy().replace('[', "\\[");
+        let within = escaped(&folder.strip_prefix(&source).unwrap_or(&folder).to_string_lossy());
         let names: Vec<&str> = within.split_terminator('/').collect();
         patterns.extend(git_rules(&folder)?.iter().map(|rule| rule.with_parts(&[&*names, &rule.parts()].concat())));
     }
+    patterns.extend(untracked(&source)?);
     Ok(patterns)
+}
+
+/// Returns the files that git neither tracks nor ignores, because another checkout lacks them too.
+///
+/// Without git, or outside a repository, there is no other checkout.
+fn untracked(source: &Path) -> io::Result<Vec<String>> {
+    let arguments = ["ls-files", "-z", "--others", "--exclude-standard", "--directory", "--no-empty-directory"];
+    let listed = match Command::new("git").args(arguments).current_dir(source).stderr(Stdio::null()).output() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        output => String::from_utf8_lossy(&output?.stdout).into_owned(),
+    };
+    let pattern = |path| if path == "./" { ALL.to_owned() } else { format!("/{}", escaped(path)) };
+    Ok(listed.split_terminator('\0').map(pattern).collect())
+}
+
+fn escaped(path: &str) -> String {
+    path.chars().flat_map(|letter| r"\[*?{ ".contains(letter).then_some('\\').into_iter().chain([letter])).collect()
 }
 
 /// Returns what a build leaves out of its context. These patterns differ from git's in that each starts at the context.
