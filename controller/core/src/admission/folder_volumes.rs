@@ -7,6 +7,7 @@ use bellows_types::AppSpec;
 use bellows_types::app::files::is_placeholder;
 use bellows_types::app::mounts::{FileMount, Mounts, OnConflict, OnNewImage, VolumeMount, is_within};
 use bellows_types::app::names::{dashed, is_volume_of_folder, shortened};
+use bellows_types::image_name::BUILT_PREFIX;
 
 use super::image_volumes::{describe_hiding, is_for_image, node_flag, node_of_oldest_replica};
 use super::migrate::was_built_in;
@@ -35,7 +36,7 @@ pub(super) fn hidden_files(
 
 /// Returns the folders of the image that become volumes, and in which the service has so far written to its layer.
 ///
-/// Refuses a volume that cannot take those files over, because several services have some, or none runs.
+/// Refuses a mounted build context that cannot take those files over, because several services have some, or none runs.
 pub(super) fn written_in_layer(
     view: &ClusterView<'_>,
     app: &App,
@@ -44,13 +45,15 @@ pub(super) fn written_in_layer(
 ) -> Result<Vec<String>, Refusal> {
     let is_of_image =
         |mount: &VolumeMount| mount.on_new_image == OnNewImage::Update || was_built_in(running, spec, &mount.path);
-    // Version 0.4 has also left a large part of the build context to the image.
-    let is_large = |mount: &VolumeMount| {
-        !mount.shared
-            && spec.template.main.mounts.files.iter().any(|file| file.path == mount.path && file.packed.is_some())
+    let is_taken_over = |mount: &VolumeMount| {
+        let source = spec.template.main.mounts.files.iter().find(|file| file.path == mount.path);
+        // Version 0.4 has also left a large part of the build context to the image.
+        let is_of_build =
+            |file: &FileMount| file.packed.is_some() && running.template.main.image.starts_with(BUILT_PREFIX);
+        view.model.group.stores_new_data() && !mount.shared && source.map_or(!mount.no_copy, is_of_build)
     };
     let is_written = |(key, mount): &(String, &VolumeMount)| {
-        ((is_of_image(mount) || is_large(mount)) && !mount.read_only && !view.model.volumes.contains_key(key))
+        ((is_of_image(mount) || is_taken_over(mount)) && !mount.read_only && !view.model.volumes.contains_key(key))
             && (running.layer_spec().is_some() && !running.declares_folder(&mount.path))
     };
     let mut paths = Vec::new();
@@ -60,7 +63,7 @@ pub(super) fn written_in_layer(
             Some(_) => mount.shared,
             None => view.state.volumes.layers_of(app.id).next().is_some(),
         };
-        if is_stranded {
+        if is_stranded && is_of_image(mount) {
             let node = node.map(|node| format!(" --node {}", view.node_name(node))).unwrap_or_default();
             return Err(Refusal::Conflict(format!(
                 "the new volume {name} would hide what the service has written to {path}.\n  \
@@ -78,7 +81,7 @@ pub(super) fn written_in_layer(
 
 /// Keeps `on_conflict` from starting a rollout by itself, because one `apply` sets it for all volumes and the next for none.
 ///
-/// A choice for a revision that has not worked yet does count.
+/// The same holds for `gitignore`, which a commit changes. A choice for a revision that has not worked yet does count.
 pub(super) fn keep_conflict_choices(model: &Model, spec: &mut AppSpec) {
     let Some(app) = model.app_named(spec).filter(|_| spec.template.main.mounts.has_any_source()) else { return };
     let has_choice = spec.volumes().iter().any(|mount| mount.on_conflict != OnConflict::Stop);
@@ -88,6 +91,7 @@ pub(super) fn keep_conflict_choices(model: &Model, spec: &mut AppSpec) {
     let mut unchanged = spec.clone();
     for (mount, before) in unchanged.template.main.mounts.volumes.iter_mut().zip(app.current.spec.volumes()) {
         mount.on_conflict = before.on_conflict;
+        mount.gitignore.clone_from(&before.gitignore);
     }
     if unchanged.runs_same(&app.current.spec) {
         *spec = unchanged;

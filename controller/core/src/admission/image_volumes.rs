@@ -215,8 +215,15 @@ pub(super) fn check_assumed_sharing(
     folders: &[String],
     assumed: &[String],
 ) -> Result<(), Refusal> {
-    let current = model.app_named(spec).map(|app| &app.current.spec).filter(|current| current.most_replicas() > 1);
-    let is_new = |mount: &&VolumeMount| current.is_none_or(|current| !current.volumes().contains(mount));
+    let current = model
+        .app_named(spec)
+        .map(|app| &app.current.spec)
+        .filter(|current| current.most_replicas() > 1 || spec.most_replicas() <= 1);
+    let is_shared_already =
+        |old: &VolumeMount, mount: &VolumeMount| old.name == mount.name && old.shared && !old.read_only;
+    let is_new = |mount: &&VolumeMount| {
+        current.is_none_or(|current| !current.volumes().iter().any(|old| is_shared_already(old, mount)))
+    };
     let has_data = |mount: &&VolumeMount| {
         let mut kept = folders.iter().filter(|folder| !TEMPORARY_FOLDERS.contains(&folder.as_str()));
         assumed.contains(&mount.path) && kept.any(|folder| overlaps(folder, &mount.path))
@@ -224,9 +231,11 @@ pub(super) fn check_assumed_sharing(
     let Some(VolumeMount { name, path, .. }) = spec.volumes().iter().filter(is_new).find(has_data) else {
         return Ok(());
     };
+    let writers = if spec.most_replicas() > 1 { "all replicas of" } else { "another service with the same command as" };
+    let remedy = if spec.most_replicas() > 1 { "keep one replica" } else { "give each its own volume" };
     Err(Refusal::BadSpec(format!(
-        "image {} keeps data in {path}, and all replicas of {} would write to volume {name} at once:\n  \
-         data of one program, such as a database: keep one replica, because two servers on one folder lose data\n  \
+        "image {} keeps data in {path}, and {writers} {} would write to volume {name} at once:\n  \
+         data of one program, such as a database: {remedy}, because two servers on one folder lose data\n  \
          files that are made for that, such as uploads: see \"Sharing\" in docs/reference/data.md",
         spec.template.main.image, spec.name,
     )))

@@ -17,8 +17,11 @@ use crate::model::{App, Revision, callers};
 /// Returns the revision with this number. 0 means the newest other one, and one that has worked if there is any.
 pub(super) fn target(app: &App, number: u32) -> Result<&Revision, Refusal> {
     let mut history = app.history().into_iter();
+    // The revision before a restart has the same release.
+    let restarts = app.current.spec.template.restarts;
+    let is_same = |old: &Revision| old.spec.clone().with_template(|one| one.restarts = restarts) == *app.current.spec;
     let found = match number {
-        0 => history.filter(|old| old.spec != app.current.spec).min_by_key(|old| !old.proven),
+        0 => history.filter(|old| old.spec != app.current.spec).min_by_key(|old| (is_same(old), !old.proven)),
         _ => history.find(|old| old.number.0 == number),
     };
     let name = &app.current.spec.name;

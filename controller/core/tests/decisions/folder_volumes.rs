@@ -149,3 +149,12 @@ fn a_service_can_stop_sharing_a_volume_in_one_step() {
         assert_eq!((cluster.generation("web"), current(&cluster, "worker").volumes()), (generation, &[][..]));
     }
 }
+
+#[test]
+fn a_rollback_after_a_restart_returns_to_the_previous_release() {
+    let mut cluster = at_level(LATEST);
+    for request in [apply(with_copy(0o755)), apply(with_copy(0o700)), revise(None), revise(Some(0))] {
+        change(&mut cluster, request);
+    }
+    assert_eq!(current(&cluster, "web").template.main.mounts, with_copy(0o755).template.main.mounts);
+}

@@ -11,6 +11,7 @@ use bellows_types::shell::shell_word;
 use super::dockerfile::{context_folder, is_copied_to};
 use super::draft::{AppDraft, overlapping, paths_within};
 use super::ignore_files;
+use super::lifecycle::runs_to_completion;
 use super::mounts::container_path;
 use super::tree::{ComposeResult, Tree};
 use super::values::{boolean, is_set};
@@ -86,7 +87,16 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         if is_writable {
             refuse_built_database(draft, mount, source)?;
         }
-        return Ok(volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE)));
+        let translation = volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE));
+        let is_lost = is_writable && matches!(translation, BindTranslation::LeftOut(_));
+        if is_lost && !runs_to_completion(draft)? {
+            return mount.refuse(
+                "with `x-bellows` or several replicas, what the service writes there would be lost. For one replica, add \
+                 `like_docker: {}` under `x-bellows` to keep it. Otherwise put the data into a named volume, and add \
+                 `:ro` to this mount or remove it",
+            );
+        }
+        return Ok(translation);
     }
     let fill = fill_advice(draft, source, &key);
     if has_secrets(draft, source) {

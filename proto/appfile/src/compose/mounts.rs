@@ -299,10 +299,19 @@ pub fn share_volumes(apps: &mut [Tree], inactive: &[Tree], findings: &mut Compos
         *count += 1;
         *size = size.take().or_else(|| volume.scalar_at("size").map(str::to_owned));
     }
+    // Services with one program are like replicas of one service.
+    let is_unmarked = |volume: &&Tree| !volume.has("shared") && volume.scalar_at("read_only") != Some("true");
+    let mut writers = BTreeMap::<_, usize>::new();
+    for app in apps.iter().filter(|app| !is_job(app)) {
+        for volume in app.items_at("volumes").iter().filter(is_unmarked) {
+            *writers.entry((name_of(volume), program_of(app))).or_default() += 1;
+        }
+    }
     for app in apps {
         let is_single = has_one_replica(app);
-        let is_unmarked = |volume: &&Tree| !volume.has("shared") && volume.scalar_at("read_only") != Some("true");
-        let unmarked = app.items_at("volumes").iter().filter(is_unmarked).filter(|_| !is_single && !is_job(app));
+        let has_twin = |volume: &Tree| writers.get(&(name_of(volume), program_of(app))).is_some_and(|count| *count > 1);
+        let unmarked = app.items_at("volumes").iter().filter(is_unmarked);
+        let unmarked = unmarked.filter(|volume| (!is_single || has_twin(volume)) && !is_job(app));
         let paths: Vec<Tree> = unmarked.filter_map(|volume| volume.get("path").cloned()).collect();
         paths.into_iter().for_each(|path| app.push("assumed_shared", path));
         let is_true = |mount: &Tree, field| mount.scalar_at(field) == Some("true");
@@ -322,6 +331,12 @@ pub fn share_volumes(apps: &mut [Tree], inactive: &[Tree], findings: &mut Compos
             app.set_default("strategy", "recreate");
         }
     }
+}
+
+/// Returns the words of an app's image and command.
+fn program_of(app: &Tree) -> Vec<String> {
+    let parts = ["image", "command", "args"].into_iter().filter_map(|field| app.get(field));
+    parts.flat_map(Tree::descendants).filter_map(Tree::scalar).map(str::to_owned).collect()
 }
 
 /// A size for a volume without a name has no effect if its key is misspelled.

@@ -496,3 +496,52 @@ fn a_rollback_after_a_failed_migration_restores_the_shared_folder() {
     assert_eq!(shell(&project.cluster.dev.cli, "shop-web", "busybox cat /app/code"), "good");
     project.cluster.end();
 }
+
+#[test]
+fn a_rollback_and_another_checkout_take_no_file_away() {
+    machine(&["busybox", "git", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let service = "{image: busybox, init: true, command: sleep 999, volumes: [./site:/site]}";
+    let volumes = "{dir-site: {x-bellows: {size: 16Mi}}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
+    let git = |arguments: &[&str]| {
+        let status = std::process::Command::new("git").args(arguments).current_dir(project.path("")).status();
+        assert!(status.expect("git is installed").success());
+    };
+    project.write("site/index", "one-");
+    git(&["init", "-q"]);
+    git(&["add", "site"]);
+    project.write("site/photos/[1] a", "photo-");
+    project.must("apply -f . --wait");
+
+    // The service writes to one file of a new plugin, and then that release is rolled back.
+    ["site/index", "site/plugin/code", "site/plugin/orders"].iter().for_each(|name| project.write(name, "two-"));
+    git(&["add", "site/index", "site/plugin"]);
+    project.must("apply -f . --wait");
+    assert_eq!(shell(cli, "shop-web", "echo -n own- >/site/plugin/orders"), "");
+    project.must("rollback shop-web --wait");
+    assert_eq!(shell(cli, "shop-web", "cd /site; busybox cat index photos/* plugin/*"), "one-photo-two-own-");
+
+    ["site/photos", "site/plugin"].iter().for_each(|name| fs::remove_dir_all(project.path(name)).expect("ours"));
+    assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "photos/[1] a""#));
+    project.cluster.end();
+}
+
+#[test]
+fn a_new_named_volume_takes_over_what_the_service_has_written_there() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    for (mounts, expected) in [("[]", "-"), ("['db:/db']", "--")] {
+        let service = format!("{{image: busybox, init: true, command: sleep 999, volumes: {mounts}}}");
+        let volumes = "{db: {x-bellows: {size: 64Mi}}}";
+        project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
+        project.must("apply -f . --wait");
+        assert_eq!(
+            shell(cli, "shop-web", "busybox mkdir -p /db; echo -n - >>/db/rows; busybox cat /db/rows"),
+            expected
+        );
+    }
+    project.cluster.end();
+}

@@ -15,6 +15,7 @@ fn needs_that_cannot_be_met_are_named() {
             ("volumes: ['./pg:/var/lib/postgresql/data']", &["pg has data"]),
             ("volumes: ['./a:/a', './a/b:/b']", &["overlap"]),
             ("volumes: ['.:/code']", &["secrets or .env"]),
+            ("build: app\n    volumes: ['./app:/app']\n    scale: 2", &["would be lost"]),
         ],
     );
 }

@@ -68,6 +68,8 @@ fn mounts_keep_data_or_say_that_they_do_not() {
                 "volumes: [/a]\n  backup: {image: b, volumes_from: [web], profiles: [b]}",
                 &["shared: true", "strategy: recreate"],
             ),
+            ("volumes: ['c:/c']\n  b: {image: web, volumes: ['c:/c']}\nvolumes: {c: {}}", &["assumed_shared"]),
+            ("volumes: ['c:/c']\n  b: {image: web, command: cron, volumes: ['c:/c']}\nvolumes: {c: {}}", &["!assumed"]),
             ("volumes: ['c:/c']\nvolumes: {c: {}}\nname: a-b", &["name: a-b-c"]),
             ("volumes: ['b-c:/c']\nvolumes: {b-c: {}}\nname: a", &["name: a--b-c"]),
         ],
