@@ -2,7 +2,7 @@
 
 use bellows_proto::types::app_spec::{Kind, Scale};
 use bellows_proto::types::job_schedule::Overlap;
-use bellows_proto::types::{AppSpec, BeforeRelease, Job, JobSchedule, RunLimits};
+use bellows_proto::types::{AppSpec, BeforeRelease, Job, JobSchedule, Mounts, RunLimits};
 use bellows_types::app::bounds;
 use bellows_types::app::cron::CronExpression;
 use bellows_types::app::jobs::MAX_DEPENDENCIES;
@@ -64,8 +64,10 @@ pub fn add_fields(app: &mut BlockFormat<AppSpec>) {
         .describe("A new revision waits until these services are ready, and these jobs have completed");
     app.field("before_release", before_release().optional(), |app| &mut app.before_release)
         .describe("Program that must succeed once before a new revision starts, such as a migration");
-    app.field("strategy", keyword(&[("rolling", false), ("recreate", true)]), |app| &mut app.recreate)
-        .describe("With `recreate`, all old replicas are stopped before a new revision starts [default: rolling]");
+    let strategy = |app: &AppSpec| (app.recreate || is_only_writer(app)).then_some(app.recreate);
+    app.mapped_field("strategy", keyword(&[("rolling", false), ("recreate", true)]), strategy, |app, value| app.recreate = value)
+        .describe("With `recreate`, all old replicas are stopped before a new revision starts [default: rolling, but recreate for one replica that writes to a shared volume or a node's folder]");
+    app.rule(|app, block, _| app.recreate |= !block.has("strategy") && !block.has("canary") && is_only_writer(app));
     app.rule(check_kind);
 }
 
@@ -89,6 +91,21 @@ fn check_kind(app: &mut AppSpec, block: &Block<'_>, problems: &mut Problems<'_>)
     if job(app).is_some() {
         app.scale = Some(Scale::Replicas(0));
     }
+}
+
+/// Returns whether a single replica writes to a shared volume or a node's folder. A volume may be shared only for the
+/// sake of a reader, and a second database server would damage it.
+fn is_only_writer(app: &AppSpec) -> bool {
+    let most = match &app.scale {
+        Some(Scale::Elastic(policy)) => policy.max,
+        Some(Scale::Replicas(count)) => *count,
+        None => 1,
+    };
+    let writes = |mounts: &Mounts| {
+        mounts.volumes.iter().any(|volume| volume.shared && !volume.read_only)
+            || mounts.host_folders.iter().any(|folder| folder.writable)
+    };
+    job(app).is_none() && most <= 1 && app.mounts.as_ref().is_some_and(writes)
 }
 
 fn job(app: &AppSpec) -> Option<&Job> {

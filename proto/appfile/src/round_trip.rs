@@ -223,3 +223,19 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_single_writer_of_a_shared_volume_is_stopped_first_unless_its_file_says_otherwise() {
+    for (volume, more, expected) in [
+        ("", "", true),
+        ("", "policy: {min: 1, max: 1, cpu: {target: 60%}}", true),
+        ("", "strategy: rolling", false),
+        ("", "replicas: 2", false),
+        ("read_only: true", "", false),
+    ] {
+        let file = format!("{{name: db, image: db, volumes: [{{name: d, path: /d, shared: true, {volume}}}], {more}}}");
+        let spec = crate::parse("-", &file, "default").expect("valid").remove(0);
+        let printed = crate::parse("-", &to_app_file(&spec), "default").expect("valid").remove(0);
+        assert_eq!([spec.recreate, printed.recreate], [expected; 2], "{file}");
+    }
+}

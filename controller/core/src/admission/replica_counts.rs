@@ -26,6 +26,14 @@ pub(super) fn keep_scaled(view: &ClusterView<'_>, spec: &mut AppSpec) -> Result<
 /// Refuses a number for `bellows scale` that `apply` would refuse, unless the stored app breaks that rule already.
 pub(super) fn scale(app: &App, replicas: u32, expected: Option<Generation>) -> Result<Change, Refusal> {
     let spec = &*app.current.spec;
+    let is_only_writer = spec.release.recreates && spec.most_replicas() <= 1 && app.wanted <= 1;
+    let written = spec.volumes().iter().find(|volume| volume.shared && !volume.read_only);
+    if let Some(volume) = written.filter(|_| is_only_writer && replicas > 1 && check_replicas(spec, replicas).is_ok()) {
+        return Err(Refusal::BadSpec(format!(
+            "app {} is declared as the single writer of volume {}, and two databases would damage it; if several can write at once, set `replicas` in its file",
+            spec.name, volume.name
+        )));
+    }
     if check_replicas(spec, replicas).is_ok() && check_shared_volume(spec).is_ok() {
         check_shared_volume(&AppSpec { scale: Scale::Fixed { replicas }, ..spec.clone() })?;
     }

@@ -158,3 +158,18 @@ fn a_rollback_after_a_restart_returns_to_the_previous_release() {
     }
     assert_eq!(current(&cluster, "web").template.main.mounts, with_copy(0o755).template.main.mounts);
 }
+
+#[test]
+fn the_single_writer_of_a_shared_volume_is_not_scaled_up() {
+    let mut cluster = at_level(LATEST);
+    let mut spec = app("web", 1);
+    spec.release.recreates = true;
+    let mount = VolumeMount { name: "db".to_owned(), path: "/db".to_owned(), shared: true, ..VolumeMount::default() };
+    spec.add_volume(mount, Bytes(1 << 30));
+    change(&mut cluster, apply(spec));
+    let outcome = cluster.request(crate::support::app::scale("web", 2));
+    assert!(
+        matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains("single writer")),
+        "{outcome:?}"
+    );
+}
