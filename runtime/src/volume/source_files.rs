@@ -24,7 +24,7 @@ use rustix::io::Errno;
 use super::OpenVolume;
 use super::deleted_files::DeletedFiles;
 use super::populate::{PopulateLock, is_empty, open_folder, path_of};
-use super::source_conflicts::{ConflictRule, IgnoredPaths, Verdict, judge, kept_folders};
+use super::source_conflicts::{ConflictRule, IgnoredPaths, Verdict, database_of, judge, kept_folders};
 use super::source_folder::{SourceEntry, SourceFolder, checksum};
 use super::source_manifest::{ABSENT, FOLDER, MANIFEST_PREFIX, Manifest, PlannedWrite, is_manifest};
 use crate::mounted_folder::{self, set_attributes};
@@ -72,12 +72,8 @@ impl OpenVolume {
             writes.clear();
         }
 
-        let judged = writes.into_iter().map(|write| {
-            let verdict = judge(&write, &self.found_at(&write.path, &before)?, &ignored, update.rule);
-            manifest.note(&write, verdict);
-            Ok((write, verdict))
-        });
-        let judged = judged.collect::<io::Result<Vec<_>>>()?;
+        let judged = self.judge_all(writes, &before, &ignored, update.rule)?;
+        judged.iter().for_each(|(write, verdict)| manifest.note(write, *verdict));
         let conflicts = judged.iter().filter(|(_, verdict)| *verdict == Verdict::Conflict);
         let conflicts: BTreeSet<String> = conflicts.map(|(write, _)| write.path.clone()).collect();
         if !conflicts.is_empty() {
@@ -133,6 +129,30 @@ impl OpenVolume {
             self.give_written_entries(before, owner)?;
         }
         Ok(())
+    }
+
+    /// A journal is written only together with its database, unless neither side has such a database.
+    fn judge_all<'a>(
+        &self,
+        writes: Vec<PlannedWrite<'a>>,
+        before: &Manifest,
+        ignored: &IgnoredPaths,
+        rule: ConflictRule,
+    ) -> io::Result<Vec<(PlannedWrite<'a>, Verdict)>> {
+        let mut judged = Vec::new();
+        let mut written = BTreeSet::new();
+        for write in writes {
+            let verdict = judge(&write, &self.found_at(&write.path, before)?, ignored, rule);
+            written.extend(matches!(verdict, Verdict::Write | Verdict::Replace).then(|| write.path.clone()));
+            judged.push((write, verdict));
+        }
+        for (write, verdict) in &mut judged {
+            let Some(database) = database_of(&write.path).filter(|path| !written.contains(*path)) else { continue };
+            if write.content != FOLDER && ![ABSENT, FOLDER].contains(&&*self.found_at(database, before)?) {
+                *verdict = Verdict::LeaveToContainer;
+            }
+        }
+        Ok(judged)
     }
 
     /// As [`content_of`], or [`BLOCKED`]. A file of the source on the way does not block, because it is deleted first.

@@ -98,9 +98,12 @@ pub(super) fn keep_conflict_choices(model: &Model, spec: &mut AppSpec) {
     }
 }
 
-/// Gives a revision that had only a copy of a folder the volume that has that folder now, with the service's files.
+/// Gives an earlier revision the volume that has a folder's data now, in place of a copy or of the volume that it has left.
 pub(super) fn keep_in_rollback(current: &AppSpec, spec: &mut AppSpec) {
     let own = &current.template.main.mounts;
+    for mount in own.volumes.iter().filter(|mount| !mount.read_only) {
+        keep_moved_data(current, mount, spec);
+    }
     for mount in own.volumes.iter().filter(|mount| is_for_folder(current, mount) && own.has_source(mount)) {
         let mounts = &spec.template.main.mounts;
         let has_copy = mounts.files.iter().any(|file| file.path == mount.path && file.entries.is_some());
@@ -111,6 +114,24 @@ pub(super) fn keep_in_rollback(current: &AppSpec, spec: &mut AppSpec) {
             spec.release.recreates |= current.release.recreates;
         }
     }
+}
+
+/// The folder was renamed, or has become a named volume. The earlier volume has only the data from before that.
+fn keep_moved_data(current: &AppSpec, mount: &VolumeMount, spec: &mut AppSpec) {
+    let is_left = |old: &VolumeMount| {
+        old.path == mount.path && is_for_folder(spec, old) && current.volumes().iter().all(|one| one.name != old.name)
+    };
+    let is_new = spec.volumes().iter().all(|old| old.name != mount.name);
+    let Some(index) = spec.volumes().iter().position(is_left).filter(|_| is_new) else { return };
+    let follows = current.template.main.mounts.has_source(mount);
+    let Mounts { volumes, files, .. } = &mut spec.template.main.mounts;
+    let old = volumes.remove(index);
+    files.retain(|file| follows || file.path != mount.path);
+    spec.volume_sizes.remove(&old.name);
+    let on_new_image = if follows { old.on_new_image } else { mount.on_new_image };
+    let kept = VolumeMount { on_new_image, on_conflict: OnConflict::Stop, ..mount.clone() };
+    spec.add_volume(kept, current.volume_size(&mount.name));
+    spec.release.recreates |= current.release.recreates;
 }
 
 fn is_empty(file: &FileMount) -> bool {

@@ -73,6 +73,9 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
     }
     project.must("apply -f . --wait");
     assert_eq!(shell(cli, "shop-web", list).trim(), expected);
+    assert_eq!(shell(cli, "shop-web", "echo -n late >/conf/late"), "");
+    project.must("rollback shop-web --wait");
+    assert_eq!(shell(cli, "shop-web", "busybox cat /conf/late"), "late");
     project.cluster.end();
 }
 
@@ -403,7 +406,7 @@ fn the_files_of_a_local_run_overwrite_none_of_the_service() {
     assert_eq!(shell(cli, "shop-web", "echo -n live- >/state/rows; echo -n live >/plugins/a.cache"), "");
 
     for content in ["first-", "local-"] {
-        ["plugins/a", "plugins/a.cache"].iter().for_each(|name| project.write(name, content));
+        ["plugins/a", "plugins/a.cache", "plugins/a.cache-wal"].iter().for_each(|name| project.write(name, content));
         project.must("apply -f . --wait");
     }
     project.write("state/rows", "local");
