@@ -137,11 +137,13 @@ impl Release {
     }
 }
 
-/// Follows the changelog's step for app files: removes the top-level `concurrency.target`.
-fn without_retired_field(file: &str) -> String {
+/// Follows the changelog's steps for app files: removes the top-level `concurrency.target`, and lets the single writer
+/// of a shared volume keep its strategy.
+fn after_upgrade_steps(file: &str) -> String {
     let update = |line: &str| match line.strip_prefix("concurrency: {") {
         Some(fields) if fields.starts_with("target") => String::new(),
         Some(fields) => format!("concurrency: {{{}}}\n", fields.split([',', '}']).next().unwrap_or_default()),
+        None if line == "name: everything" => format!("{line}\nstrategy: rolling\n"),
         None => format!("{line}\n"),
     };
     file.lines().map(update).collect()

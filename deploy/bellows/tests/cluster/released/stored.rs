@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::super::support::cli::{field, text};
 use super::cluster::ReleasedCluster;
 use super::json::changed_values;
-use super::{Release, utf8, without_retired_field, words};
+use super::{Release, after_upgrade_steps, utf8, words};
 use crate::eventually;
 
 /// These fields depend on which controller leads, or on how long the node has been silent. `file` may be formatted anew.
@@ -105,7 +105,7 @@ pub fn check_that_applying_changes_nothing(cluster: &ReleasedCluster) {
     let printed =
         cluster.release.outputs("data/answers").into_iter().filter(|(command, _)| command.starts_with("get "));
     let files = printed.map(|(_, output)| field(&output, "file")).chain([cluster.release.text("apps.yaml")]);
-    for file in files.map(|file| without_retired_field(&file)) {
+    for file in files.map(|file| after_upgrade_steps(&file)) {
         if cluster.release != Release::PREVIOUS {
             cluster.cli.apply(&file, &[]);
         }
