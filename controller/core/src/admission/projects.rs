@@ -66,7 +66,9 @@ pub(super) fn check_layer(model: &Model, spec: &AppSpec) -> Result<Option<String
     let Some(before) = model.app_named(spec).map(|app| &app.current.spec) else { return Ok(None) };
     let (old, new) = (&before.template.main, &spec.template.main);
     let is_same_program = old.image_digest == new.image_digest && old.command == new.command && old.args == new.args;
-    let leaves_docker = spec.template.like_docker.is_none() && spec.job().is_none() && before.layer_spec().is_some();
+    let has_migration = spec.template.before_release.is_some();
+    let leaves_docker =
+        (spec.template.like_docker.is_none() || has_migration) && spec.job().is_none() && before.layer_spec().is_some();
     if !leaves_docker || !is_same_program || old.env != new.env {
         return Ok(None);
     }
@@ -75,9 +77,13 @@ pub(super) fn check_layer(model: &Model, spec: &AppSpec) -> Result<Option<String
             "its replicas start with the image's files from now on, and keep only their volumes".to_owned(),
         ));
     }
+    let remedy = match has_migration {
+        true => "run the migration as a service of its own instead of `before_release`",
+        false => "add `like_docker: {}` under `x-bellows`",
+    };
     Err(Refusal::Conflict(format!(
-        "the service would no longer follow Docker, and would lose what it has written outside its volumes.\n  \
-         to keep those files: add `like_docker: {{}}` under `x-bellows`\n  \
+        "with this `x-bellows`, the service would lose what it has written outside its volumes.\n  \
+         to keep those files: {remedy}\n  \
          to start with the image's files: run `bellows rm {}`, which keeps the volumes, and apply the file",
         with_tenant_flag(&spec.tenant, &spec.name),
     )))

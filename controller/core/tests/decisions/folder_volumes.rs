@@ -98,6 +98,9 @@ fn a_change_that_docker_does_not_see_drops_no_files_outside_volumes() {
     change(&mut cluster, apply(routed.clone()));
     assert!(current(&cluster, "web").has_layer_of(&before));
 
+    let migrating = routed.clone().with_template(|template| template.before_release = Some(Default::default()));
+    let outcome = cluster.request(apply(migrating));
+    assert!(matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains("of its own")), "{outcome:?}");
     let outcome = cluster.request(apply(routed.with_template(|template| template.like_docker = None)));
     assert!(
         matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains("like_docker: {}")),
