@@ -219,8 +219,9 @@ pub(super) fn check_assumed_sharing(
         .app_named(spec)
         .map(|app| &app.current.spec)
         .filter(|current| current.most_replicas() > 1 || spec.most_replicas() <= 1);
-    let is_shared_already =
-        |old: &VolumeMount, mount: &VolumeMount| old.name == mount.name && old.shared && !old.read_only;
+    let is_shared_already = |old: &VolumeMount, mount: &VolumeMount| {
+        old.name == mount.name && old.path == mount.path && old.shared && !old.read_only
+    };
     let is_new = |mount: &&VolumeMount| {
         current.is_none_or(|current| !current.volumes().iter().any(|old| is_shared_already(old, mount)))
     };
