@@ -1,7 +1,7 @@
 //! Reads `.gitignore` and `.dockerignore` as lists of patterns that start at one folder. Later patterns win.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::{fs, io};
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
@@ -35,19 +35,27 @@ pub fn of_git(source: &Path) -> io::Result<Vec<String>> {
         let names: Vec<&str> = within.split_terminator('/').collect();
         patterns.extend(git_rules(&folder)?.iter().map(|rule| rule.with_parts(&[&*names, &rule.parts()].concat())));
     }
-    patterns.extend(untracked(&source)?);
+    if source.ancestors().any(|folder| folder.join(".git").exists()) {
+        patterns.extend(untracked(&source)?);
+    }
     Ok(patterns)
 }
 
 /// Returns the files that git neither tracks nor ignores, because another checkout lacks them too.
 ///
-/// Without git, or outside a repository, there is no other checkout.
+/// Without git, there is no other checkout.
 fn untracked(source: &Path) -> io::Result<Vec<String>> {
     let arguments = ["ls-files", "-z", "--others", "--exclude-standard", "--directory", "--no-empty-directory"];
-    let listed = match Command::new("git").args(arguments).current_dir(source).stderr(Stdio::null()).output() {
+    let output = match Command::new("git").args(arguments).current_dir(source).output() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        output => String::from_utf8_lossy(&output?.stdout).into_owned(),
+        output => output?,
     };
+    if !output.status.success() {
+        let cause = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
+        return Err(io::Error::other(format!("git cannot list its untracked files: {cause}")));
+    }
+
+    let listed = String::from_utf8_lossy(&output.stdout);
     let pattern = |path| if path == "./" { ALL.to_owned() } else { format!("/{}", escaped(path)) };
     Ok(listed.split_terminator('\0').map(pattern).collect())
 }
@@ -132,11 +140,15 @@ mod tests {
 
     fn patterns(files: &[(&str, &str)]) -> Vec<String> {
         let root = tempfile::tempdir().expect("a folder");
-        for folder in [".git", "web/site/logs", "web/site/vendor/package"] {
+        for folder in ["web/site/logs", "web/site/vendor/package"] {
             fs::create_dir_all(root.path().join("repo").join(folder)).expect("writable");
         }
         for (folder, text) in files {
             fs::write(root.path().join("repo").join(folder).join(".gitignore"), text).expect("writable");
+        }
+        for arguments in [["init", "-q"], ["add", "."]] {
+            let status = Command::new("git").args(arguments).current_dir(root.path().join("repo")).status();
+            assert!(status.expect("git is installed").success());
         }
         of_git(&root.path().join("repo/web/site")).expect("readable")
     }
@@ -153,6 +165,14 @@ mod tests {
         let expected =
             ["/**/*.log", "/**/[", "/vendor/", "/plugins/*", "!/plugins/own/", "/logs/**/*", "!/logs/**/kept"];
         assert_eq!(patterns(&files), expected);
+    }
+
+    #[test]
+    fn a_repository_that_git_cannot_read_does_not_count_as_fully_tracked() {
+        let root = tempfile::tempdir().expect("a folder");
+        fs::write(root.path().join(".git"), "gitdir: missing").expect("writable");
+        let error = of_git(root.path()).expect_err("git fails").to_string();
+        assert!(error.starts_with("git cannot list its untracked files: "), "{error}");
     }
 
     #[test]
