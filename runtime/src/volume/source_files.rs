@@ -148,11 +148,16 @@ impl OpenVolume {
         }
         for (write, verdict) in &mut judged {
             let Some(database) = database_of(&write.path).filter(|path| !written.contains(*path)) else { continue };
-            if write.content != FOLDER && ![ABSENT, FOLDER].contains(&&*self.found_at(database, before)?) {
+            if write.content != FOLDER && self.has_file(database)? {
                 *verdict = Verdict::LeaveToContainer;
             }
         }
         Ok(judged)
+    }
+
+    fn has_file(&self, path: &str) -> io::Result<bool> {
+        let Some(found) = self.open_within(Path::new(path), OFlags::PATH | OFlags::NOFOLLOW)? else { return Ok(false) };
+        Ok(FileType::from_raw_mode(rustix::fs::fstat(found)?.st_mode) != FileType::Directory)
     }
 
     /// As [`content_of`], or [`BLOCKED`]. A file of the source on the way does not block, because it is deleted first.
