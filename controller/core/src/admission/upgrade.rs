@@ -19,7 +19,11 @@ pub(super) fn raise_level(view: &ClusterView<'_>, offered: u32) -> AdmittedActio
     let rises = level > view.model.group.level_in_use() && !view.may_miss_replicas();
 
     let mut changes = migrate::explicit_quotas(view.model);
-    changes.extend(rises.then_some(Change::RaiseFeatureLevel(level)));
+    if rises {
+        // The level comes last, so that the next leader repeats what this one could not finish.
+        changes.extend(super::migrate::stop_single_writers_first(view));
+        changes.push(Change::RaiseFeatureLevel(level));
+    }
     if changes.is_empty() { AdmittedAction::Answer(Outcome::Done) } else { AdmittedAction::Propose(changes) }
 }
 

@@ -494,3 +494,17 @@ fn a_folder_that_was_disposable_becomes_a_volume_only_after_its_replica_has_stop
         assert_eq!(create_volume(&mut cluster).1.map(|folder| folder.path).as_deref(), Some("/data"));
     }
 }
+
+#[test]
+fn the_upgrade_keeps_a_second_server_off_a_volume_that_is_shared_for_a_reader() {
+    let mut cluster = before_the_upgrade();
+    for (name, volume, read_only) in [("db", "rows", false), ("export", "rows", true), ("web", "uploads", false)] {
+        let (mut spec, path) = (app(name, 1), "/data".to_owned());
+        let mount = VolumeMount { name: volume.to_owned(), path, shared: true, read_only, ..VolumeMount::default() };
+        spec.add_volume(mount, Bytes(64 << 20));
+        cluster.accept(apply(spec));
+    }
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    assert_eq!(["db", "export", "web"].map(|name| stored(&cluster, name).release.recreates), [true, false, false]);
+    cluster.accept(scale("web", 3));
+}

@@ -47,8 +47,7 @@ impl Application<'_> {
         }
         // With a volume, the untested revision would replace the one that works.
         if was_on_trial && !app.is_on_trial() {
-            let why =
-                "the app has got a volume, so its revisions cannot run together; `bellows restart` starts the new one";
+            let why = "the app's data has one writer now, so its revisions cannot run together; `bellows restart` starts the new one";
             app.rollout = RolloutPhase::Stopped(why.to_owned());
         }
         let (name, generation) = (app.current.spec.name.clone(), app.generation);
