@@ -139,11 +139,11 @@ impl VolumeStore {
         Ok(())
     }
 
-    /// Gives an unused file the rank in `name`.
+    /// Gives the unused file of replica `name.last` the rank and the app in `name`.
     pub(crate) fn rank_layer(&self, name: HeldLayer) -> Result<(), VolumeError> {
         let mut state = self.state();
         let new = self.unused_layer(&state, name)?;
-        let found = self.stored_layers()?.into_iter().find(|old| HeldLayer { rank: name.rank, ..*old } == name);
+        let found = self.stored_layers()?.into_iter().find(|old| old.last == name.last);
         let old = self.layer_path(found.unwrap_or(name));
         fs::rename(&old, new).map_err(failed_to("rename", &old))?;
         self.publish(&mut state);

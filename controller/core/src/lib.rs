@@ -48,6 +48,7 @@ pub mod state;
 pub mod step;
 pub mod task;
 mod tenant_limits;
+mod unused_layers;
 pub mod view;
 mod volumes;
 pub mod workload;

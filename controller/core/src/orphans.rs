@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::reason::count;
-use bellows_types::volume::{HeldLayer, HeldVolume, VolumeFileState};
+use bellows_types::volume::{HeldLayer, HeldVolume, StoredLayer, VolumeFileState};
 use bellows_types::{AppId, AppSpec, NodeId, RevisionNumber, Timestamp, VolumeGeneration};
 
 use crate::context::ClusterView;
 use crate::model::command::{Refusal, UnknownNode};
 use crate::model::volumes::VolumeFile;
-use crate::placement::layers::{first_file, layer_of, services_to_move, services_with_files};
+use crate::placement::layers::{services_to_move, services_with_files};
 use crate::state::replica::{OwnershipStatus, Replica};
+use crate::unused_layers;
 
 /// Programs see these names in snake case, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
@@ -47,7 +48,12 @@ pub enum OrphanSubject<'a> {
         spec: Option<&'a AppSpec>,
     },
     File(NodeId, &'a HeldVolume),
-    Layer(NodeId, HeldLayer),
+    /// `used_as` is the layer of the service that could adopt the file.
+    Layer {
+        node: NodeId,
+        file: HeldLayer,
+        used_as: Option<StoredLayer>,
+    },
     Node(&'a UnknownNode),
 }
 
@@ -66,7 +72,7 @@ impl Orphan<'_> {
     pub fn generation(&self) -> Option<VolumeGeneration> {
         match self.subject {
             OrphanSubject::File(_, file) => Some(file.label.generation),
-            OrphanSubject::Replicas { .. } | OrphanSubject::Layer(..) | OrphanSubject::Node(_) => None,
+            OrphanSubject::Replicas { .. } | OrphanSubject::Layer { .. } | OrphanSubject::Node(_) => None,
         }
     }
 }
@@ -75,7 +81,7 @@ impl<'a> ClusterView<'a> {
     /// Returns all of them, by id.
     pub fn orphans(&self) -> Vec<Orphan<'a>> {
         let files = self.state.volumes.all_files().filter_map(|(node, file)| self.orphaned_file(node, file));
-        let layers = self.state.volumes.all_layers().filter_map(|(file, node)| self.orphaned_layer(node, file));
+        let layers = self.state.volumes.all_layers().flat_map(|(file, node)| unused_layers::orphans(self, node, file));
         let nodes = self.state.unknown_nodes.values().map(orphaned_node);
         let mut all: Vec<_> = self.orphaned_replicas().into_iter().chain(files).chain(layers).chain(nodes).collect();
         all.sort_by(|one, other| one.id.cmp(&other.id));
@@ -120,28 +126,6 @@ impl<'a> ClusterView<'a> {
     /// Returns how many services have yet to get their files off a node.
     pub fn layers_leaving(&self, node: NodeId) -> u32 {
         services_to_move(self, node).iter().map(|_| 1).sum()
-    }
-
-    /// Lists a file that a stand-in or a further replica has written, and that the service does not return to.
-    fn orphaned_layer(&self, node: NodeId, file: HeldLayer) -> Option<Orphan<'a>> {
-        let (own, _) = first_file(self, file.layer, |_| true)?;
-        let app = self.model.apps.get(&file.layer.app).filter(|_| !own.is_same_file(&file))?;
-        let spec = &app.serving().spec;
-        if self.state.replicas.get(file.last).is_some() || layer_of(self, app.id, spec) != Some(file.layer) {
-            return None;
-        }
-        let (kind, name) = (OrphanKind::Replaced, self.node_name(node).into_owned());
-        Some(Orphan {
-            id: format!("{}/{}/{}/{name}/{}", kind.name(), spec.tenant, spec.name, file.last),
-            kind,
-            subject: OrphanSubject::Layer(node, file),
-            nodes: [name].into(),
-            description: format!(
-                "what replica {} has written outside volumes; it is kept until the service is changed or removed",
-                file.last
-            ),
-            expires: None,
-        })
     }
 
     fn orphaned_replicas(&self) -> Vec<Orphan<'a>> {

@@ -4,7 +4,7 @@ use bellows_client::EXPIRY_WARNING_MS;
 use bellows_core::Core;
 use bellows_core::model::grant::Grant;
 use bellows_core::model::with_tenant_flag;
-use bellows_core::orphans::{Orphan, OrphanSubject};
+use bellows_core::orphans::{Orphan, OrphanKind, OrphanSubject};
 use bellows_core::state::node::Liveness;
 use bellows_core::view::trouble::TroubleKind;
 use bellows_dashboard::read_rows;
@@ -160,7 +160,10 @@ fn of_data(core: &Core) -> Vec<ClusterProblem> {
     let unused = core.view().volumes().into_iter().filter(|volume| volume.apps.is_empty());
     let volumes = unused.filter_map(|volume| Some(problem("volume", &volume.key, cause_and_remedy(&volume.problem?))));
     let orphans = core.view().cluster().map(|cluster| cluster.orphans()).unwrap_or_default();
-    let stays = |orphan: &Orphan<'_>| orphan.expires.is_none() && !matches!(orphan.subject, OrphanSubject::Layer(..));
+    let stays = |orphan: &Orphan<'_>| match orphan.subject {
+        OrphanSubject::Layer { .. } => orphan.kind != OrphanKind::Replaced,
+        _ => orphan.expires.is_none(),
+    };
     let undecided = orphans.into_iter().filter(stays).map(|Orphan { id, description, .. }| {
         problem("orphan", &id, (description, format!("run `bellows orphan adopt {id}` or `bellows orphan rm {id}`")))
     });

@@ -45,7 +45,13 @@ pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<A
             }
             None => plan_adoption(view, node, file).map(AdmittedRequest::from),
         },
-        OrphanSubject::Layer(node, file) => adopt_layer(view, node, file),
+        OrphanSubject::Layer { node, file, used_as: Some(layer) } => {
+            adopt_layer(view, node, HeldLayer { layer, ..file })
+        }
+        OrphanSubject::Layer { used_as: None, .. } => Err(Refusal::Conflict(format!(
+            "no service has the image and settings with which {id} was written; apply the Compose file of that time, \
+             with one replica and no `policy`, and check `bellows orphan ls` again"
+        ))),
         OrphanSubject::Node(node) => {
             view.model.check_node_adoption(node).map(|()| Change::AdoptNode(node.clone()).into())
         }
@@ -162,7 +168,7 @@ pub(super) fn remove(view: &ClusterView<'_>, orphan: &Orphan<'_>) -> Result<Admi
             }
             Ok(AdmittedAction::DeleteFile(node, file.label.clone(), file.state).into())
         }
-        OrphanSubject::Layer(node, layer) => require_connected(view, node)
+        OrphanSubject::Layer { node, file: layer, .. } => require_connected(view, node)
             .map(|()| AdmittedAction::ChangeLayer(Task::DeleteLayer { node, layer }).into()),
         OrphanSubject::Node(node) => {
             let notice = format!(

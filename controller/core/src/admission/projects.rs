@@ -61,7 +61,7 @@ pub(super) fn keep_shared(model: &Model, spec: &mut AppSpec) {
 
 /// Refuses to drop the files outside a service's volumes only because its file has got `x-bellows`, which Docker ignores.
 ///
-/// Several replicas cannot share those files, so a file that allows them gets a notice.
+/// Several replicas cannot share those files, so they are set aside for a file that allows several.
 pub(super) fn check_layer(model: &Model, spec: &AppSpec) -> Result<Option<String>, Refusal> {
     let Some(before) = model.app_named(spec).map(|app| &app.current.spec) else { return Ok(None) };
     let (old, new) = (&before.template.main, &spec.template.main);
@@ -74,7 +74,9 @@ pub(super) fn check_layer(model: &Model, spec: &AppSpec) -> Result<Option<String
     }
     if spec.most_replicas() > 1 || matches!(spec.scale, Scale::Auto(_)) {
         return Ok(Some(
-            "its replicas start with the image's files from now on, and keep only their volumes".to_owned(),
+            "its replicas start with the image's files from now on. What it has written outside volumes is kept \
+             (`bellows orphan ls`), and is back if you undo this change"
+                .to_owned(),
         ));
     }
     let remedy = match has_migration {

@@ -6,6 +6,8 @@ use super::View;
 use crate::context::LEADER;
 use crate::ids::{AppId, Generation, RevisionNumber};
 use crate::model::{App, Revision};
+use crate::state::app::AppStatus;
+use crate::unused_layers::due_return;
 use bellows_types::reason::count;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -14,7 +16,7 @@ pub enum Settled {
     Yes,
     /// With the reason.
     NotYet(String),
-    /// A run that it needs has failed, so waiting does not help.
+    /// Waiting does not help, as when a run that it needs has failed.
     Failed(String),
     /// A later change replaced the one that was waited for.
     Superseded(Generation),
@@ -70,10 +72,22 @@ impl View<'_> {
         {
             return Settled::NotYet(release.text);
         }
+        self.settled_replicas(declared, status)
+    }
+
+    /// Returns whether the replicas of the app's newest revision run as declared, and no others do.
+    fn settled_replicas(&self, declared: &App, status: &AppStatus) -> Settled {
+        let (app, counts) = (declared.id, status.counts);
         let wanted = self.cluster().map_or(declared.wanted, |cluster| cluster.wanted(app));
         if counts.current_ready < wanted {
+            if let Some(why) = self.refused_source(declared) {
+                return Settled::Failed(why);
+            }
             let why = self.release(app).map(|release| format!("; {}", release.text)).unwrap_or_default();
             return Settled::NotYet(format!("{} of {wanted} replicas are ready{why}", counts.current_ready));
+        }
+        if self.cluster().is_some_and(|cluster| due_return(&cluster, app).is_some()) {
+            return Settled::NotYet("the service has yet to return to its own files outside volumes".to_owned());
         }
         if let Some(why) = self.crash_loop(app) {
             return Settled::NotYet(why);
@@ -100,6 +114,15 @@ impl View<'_> {
                 Settled::NotYet(format!("{wanted} replicas are ready, {surplus} not stopped yet"))
             }
         }
+    }
+
+    /// Returns why a service without a previous revision cannot start with its folders, as after a conflict.
+    fn refused_source(&self, declared: &App) -> Option<String> {
+        let last = self.app_status(declared.id)?.terminated.back()?;
+        let is_final = last.why.code == "cannot_start"
+            && declared.last_good.is_none()
+            && declared.has_untried_source(last.revision);
+        is_final.then(|| format!("it cannot start: {}", last.why.text))
     }
 
     fn settled_when_stopped(&self, declared: &App, cause: String) -> Settled {

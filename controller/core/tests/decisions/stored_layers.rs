@@ -2,9 +2,10 @@
 
 use bellows_core::Config;
 use bellows_core::input::{ImageReport, Input, Request};
-use bellows_core::model::command::NodeState;
+use bellows_core::model::command::{NodeState, Outcome};
 use bellows_core::rules::Rules;
 use bellows_core::task::{Task, TaskResult};
+use bellows_core::view::settled::Settled;
 use bellows_types::app::mounts::FileMount;
 use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::feature_level::LATEST;
@@ -12,6 +13,7 @@ use bellows_types::report::ShutdownProgress;
 use bellows_types::volume::{HeldLayer, StoredLayer};
 use bellows_types::{AppSpec, Bytes, Millis, NodeId};
 
+use crate::restored::restore;
 use crate::support::TestCluster;
 use crate::support::app::{app, apply, resources};
 
@@ -457,4 +459,57 @@ fn packed_files_must_be_stored_and_stay_while_they_are_mounted() {
     let name = cluster.core.model().find_image(None, &digest).expect("it is stored").0.clone();
     let outcome = format!("{:?}", cluster.request(Request::RemoveImage { name }));
     assert!(outcome.contains("ImageInUse"), "{outcome}");
+}
+
+#[test]
+fn the_files_are_kept_while_a_service_has_several_replicas_in_its_file() {
+    let (mut cluster, home) = cluster();
+    deploy(&mut cluster, apply(app("blog", 2)));
+    let [id] = &orphans(&cluster)[..] else { panic!("{:?}", orphans(&cluster)) };
+    assert!(id.starts_with("replaced/default/blog/") && !is_deleted(&cluster), "{id}");
+    let adoption = cluster.request(Request::AdoptOrphan { id: id.clone() });
+    assert!(matches!(adoption, Some(Outcome::Refused(why)) if why.to_string().contains("apply the Compose file")));
+
+    deploy(&mut cluster, apply(service()));
+    assert_eq!((nodes(&cluster), orphans(&cluster).len(), is_deleted(&cluster)), (vec![home], 0, false));
+}
+
+#[test]
+fn a_service_is_not_settled_before_it_has_its_own_files() {
+    let (mut cluster, home) = cluster();
+    let layer = cluster.agents[&home].facts.volumes.layers[0].layer;
+    let id = cluster.running(cluster.app("blog"))[0];
+    deploy(&mut cluster, Request::RestartReplica { id });
+    let settled = |cluster: &TestCluster| cluster.core.view().settled(cluster.app("blog"), cluster.generation("blog"));
+    let stand_in = cluster.running(cluster.app("blog"))[0];
+    report(&mut cluster, home, HeldLayer::new(layer, stand_in));
+    while cluster.running(cluster.app("blog")).contains(&stand_in) {
+        assert_ne!(settled(&cluster), Settled::Yes);
+        cluster.run(Millis(100));
+    }
+    cluster.run(A_WHILE);
+    assert_eq!(settled(&cluster), Settled::Yes);
+}
+
+#[test]
+fn a_stopped_service_that_a_restored_backup_lacks_can_adopt_its_files_when_it_is_applied_again() {
+    let (mut cluster, home) = cluster();
+    let removal = Request::Remove { tenant: "default".to_owned(), name: "blog".to_owned(), expected: None };
+    deploy(&mut cluster, removal);
+    let backup = (cluster.core.applied(), cluster.core.model().clone());
+    deploy(&mut cluster, apply(service()));
+    let earlier = cluster.agents.get_mut(&home).expect("it joined").facts.volumes.layers.remove(0).layer;
+    let layer = StoredLayer { app: cluster.app("blog"), ..earlier };
+    let (node, file) = (nodes(&cluster)[0], HeldLayer::new(layer, cluster.running(layer.app)[0]));
+    report(&mut cluster, node, file);
+    deploy(&mut cluster, set_stopped(true));
+
+    cluster.tasks.clear();
+    restore(&mut cluster, &backup, Config { restored: true, ..Config::default() });
+    cluster.run(A_WHILE);
+    assert!(matches!(&orphans(&cluster)[..], [id] if id.starts_with("app/unknown/")), "{:?}", orphans(&cluster));
+    deploy(&mut cluster, apply(service()));
+    cluster.accept(Request::AdoptOrphan { id: "release/default/blog".to_owned() });
+    let Some((_, Task::RankLayer { layer: adopted, .. })) = cluster.tasks.pop_first() else { panic!("no call") };
+    assert_eq!(adopted, HeldLayer { layer: StoredLayer { app: cluster.app("blog"), ..layer }, rank: 1, ..file });
 }

@@ -49,7 +49,13 @@ impl Simulation {
         match (choice, app) {
             (0..5, _) | (_, None) => {
                 let name = format!("docker-{}", self.data.random.below(DOCKER_APPS));
-                self.submit(Request::apply([spec(name, self.data.revision)]));
+                let mut spec = spec(name, self.data.revision);
+                if self.data.revision.is_multiple_of(4) {
+                    // As with a `policy`, it stops following Docker.
+                    spec.template.like_docker = None;
+                    spec.disposable.push(FOLDER.to_owned());
+                }
+                self.submit(Request::apply([spec]));
             }
             (5..15, _) if apps.len() < MAX_STORED_APPS => {
                 let mut stored = spec(format!("stored-{}", self.data.revision), self.data.revision);

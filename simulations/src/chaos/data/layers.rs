@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_agent_core::Lifecycle;
 use bellows_core::model::volumes::volume_keys;
+use bellows_core::placement::layers;
 use bellows_core::task::TaskResult;
 use bellows_types::volume::{HeldLayer, StoppedFolder, StoredLayer};
 use bellows_types::{AppId, NodeId, ReplicaId, SpecDigest, Timestamp};
@@ -80,8 +81,9 @@ impl Simulation {
         let mut others = self.servers.iter().flat_map(|other| &other.disk.layers).map(|file| file.name);
         let has_later_state = others.any(|other| other.is_same_file(&name) && other.last > name.last);
         let is_declared = self.leader_view().is_some_and(|view| {
-            let current = view.model.apps.get(&layer.app).map(|app| app.current.digest);
-            current.is_some_and(|spec| self.layer_of(layer.app, spec) == Some(layer))
+            // Only another layer replaces it, and no revision without one.
+            let mut revisions = view.model.apps.get(&layer.app).into_iter().flat_map(|app| app.history());
+            revisions.find_map(|revision| layers::layer_of(&view, layer.app, &revision.spec)) == Some(layer)
         });
         self.invariants
             .require(has_later_state || !is_declared, 25, || format!("the only copy of {name:?} is deleted"));
@@ -97,7 +99,7 @@ impl Simulation {
     pub(super) fn rank_layer(&mut self, server: ServerIndex, name: HeldLayer) -> Result<TaskResult, String> {
         self.require_unused(server, name)?;
         let files = self.servers[server].disk.layers.iter_mut().map(|file| &mut file.name);
-        files.filter(|old| HeldLayer { rank: name.rank, ..**old } == name).for_each(|old| *old = name);
+        files.filter(|old| old.last == name.last).for_each(|old| *old = name);
         self.report_files(server);
         Ok(TaskResult::Done)
     }

@@ -1,0 +1,100 @@
+//! Decides what becomes of a stored layer that no replica uses: it is deleted, its service returns to it, or it is an orphan.
+//!
+//! A file is deleted only after a removal of the service, after a change for which Docker creates a new container, or
+//! when a later state of that file is in use.
+
+use bellows_types::volume::{HeldLayer, StoredLayer};
+use bellows_types::{AppId, AppSpec, NodeId, ReplicaId};
+
+use crate::context::ClusterView;
+use crate::ids::SessionId;
+use crate::model::App;
+use crate::orphans::{Orphan, OrphanKind, OrphanSubject};
+use crate::placement::layers::{first_file, is_usable, layer_of, users_of_layer};
+use crate::state::replica::Replica;
+
+pub fn is_unneeded(view: &ClusterView<'_>, file: HeldLayer, node: NodeId) -> bool {
+    let layer = file.layer;
+    let Some(app) = view.model.apps.get(&layer.app) else { return view.model.has_given_out(layer.app) };
+    let has_it = |spec: &AppSpec| layer_of(view, app.id, spec) == Some(layer);
+    let may_take_it = |replica: &Replica| replica.node == node && view.spec_of(&replica.origin()).is_none_or(has_it);
+    if view.replicas_of(app.id).any(|(_, replica)| may_take_it(replica)) {
+        return false;
+    }
+    if app.active_specs().any(has_it) {
+        let works = |later: HeldLayer| view.state.replicas.get(later.last).is_some_and(|user| user.observed.ready);
+        let mut others = view.state.volumes.files_of_layer(layer).map(|(other, _)| other);
+        return others.any(|other| other.is_same_file(&file) && other.last > file.last && works(other));
+    }
+
+    // A policy or a second replica ends Docker's rules, but Docker would have kept the container.
+    let has_new_container = app.active_specs().all(|spec| spec.layer_spec().is_some());
+    // After a restore, it may belong to a revision that the backup lacks.
+    has_new_container && (view.model.incarnation <= 1 || app.history().iter().any(|kept| has_it(&kept.spec)))
+}
+
+/// A service whose only replica has other files than its own, although those are within reach.
+pub struct LayerReturn {
+    pub stand_in: ReplicaId,
+    /// The node of the service's own files.
+    pub home: NodeId,
+    /// See `AppStatus::returned_to`.
+    pub attempt: (HeldLayer, SessionId),
+}
+
+pub fn due_return(view: &ClusterView<'_>, app: AppId) -> Option<LayerReturn> {
+    let spec = &view.model.apps.get(&app).filter(|_| view.wanted(app) == 1)?.serving().spec;
+    let (own, home) = first_file(view, layer_of(view, app, spec)?, |node| !view.is_gone(node))?;
+    let attempt = (own, view.state.node(home)?.live_session()?.id);
+    let [replica] = users_of_layer(view, app, spec).collect::<Vec<_>>()[..] else { return None };
+    let is_its_file = |(file, node): &(HeldLayer, NodeId)| (file.last, *node) == (replica.id, replica.node);
+    let (used, _) = view.state.volumes.files_of_layer(own.layer).find(is_its_file)?;
+
+    let is_due = !used.is_same_file(&own)
+        && replica.stays()
+        && view.state.apps.get(&app)?.returned_to != Some(attempt)
+        && view.model.nodes.keys().any(|node| is_usable(view, *node, spec));
+    is_due.then_some(LayerReturn { stand_in: replica.id, home, attempt })
+}
+
+/// Lists a file that is kept although no service is going to use it.
+///
+/// The file of an app that a restored backup lacks is listed for each service that could use it, because it has no name.
+pub fn orphans<'a>(view: &ClusterView<'a>, node: NodeId, file: HeldLayer) -> Vec<Orphan<'a>> {
+    if view.state.replicas.get(file.last).is_some() || is_unneeded(view, file, node) {
+        return Vec::new();
+    }
+    let as_used_by = |app: &App| {
+        let mut layers = app.active_specs().filter_map(|spec| layer_of(view, app.id, spec));
+        layers.find(|layer| layer.digest == file.layer.digest)
+    };
+    let orphan = |kind: OrphanKind, app: Option<&App>, remark: &str| {
+        let name = app.map(|app| format!("{}/{}", app.current.spec.tenant, app.current.spec.name));
+        let node_name = view.node_name(node).into_owned();
+        Orphan {
+            id: format!("{}/{}/{node_name}/{}", kind.name(), name.as_deref().unwrap_or("unknown"), file.last),
+            kind,
+            subject: OrphanSubject::Layer { node, file, used_as: app.and_then(as_used_by) },
+            nodes: [node_name].into(),
+            description: format!("what replica {} has written outside volumes; {remark}", file.last),
+            expires: None,
+        }
+    };
+
+    let Some(app) = view.model.apps.get(&file.layer.app) else {
+        let remark = "its Compose service is newer than the restored backup";
+        let heirs = view.model.declared_apps().filter(|app| as_used_by(app).is_some());
+        let all: Vec<_> = heirs.map(|app| orphan(OrphanKind::Release, Some(app), remark)).collect();
+        return if all.is_empty() { vec![orphan(OrphanKind::App, None, remark)] } else { all };
+    };
+    let remark = match as_used_by(app) {
+        Some(layer) if is_own_file(view, layer, file) => return Vec::new(),
+        Some(_) => "it is kept until the service is changed or removed",
+        None => "the service returns to it with the file that it had then",
+    };
+    vec![orphan(OrphanKind::Replaced, Some(app), remark)]
+}
+
+fn is_own_file(view: &ClusterView<'_>, layer: StoredLayer, file: HeldLayer) -> bool {
+    first_file(view, layer, |_| true).is_some_and(|(own, _)| own.is_same_file(&file))
+}
