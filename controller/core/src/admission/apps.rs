@@ -144,7 +144,7 @@ fn revised(
     is_rollback: bool,
     folders: &BTreeMap<String, Vec<String>>,
 ) -> Result<RevisedApp, Refusal> {
-    let (view, current) = (&ctx.view, &*app.current.spec);
+    let view = &ctx.view;
     if let Some(key) = volume_keys(&spec).find(|key| !view.model.volumes.contains_key(key)) {
         return Err(Refusal::Conflict(format!(
             "that revision uses volume {key}, which no longer exists; run {} first, or apply a file to get an empty one",
@@ -152,11 +152,7 @@ fn revised(
         )));
     }
     let folders = folders.get(&spec.template.main.image_digest).filter(|_| view.model.group.stores_new_data());
-    super::folder_volumes::keep_in_rollback(current, &mut spec);
-    if volume_keys(current).any(|key| view.volume_users(&key).any(|user| user.id != app.id && user.run.is_none())) {
-        projects::keep_shared(view.model, &mut spec);
-    }
-    let kept = super::image_volumes::keep_in_rollback(view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
+    let kept = super::rollback_volumes::keep_present(view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
     replace_despite_kept_files(&mut spec, kept.as_ref());
     super::migrate::keep_layer(&mut spec, Some(app));
     check_permitted(ctx, &spec)?;

@@ -98,42 +98,6 @@ pub(super) fn keep_conflict_choices(model: &Model, spec: &mut AppSpec) {
     }
 }
 
-/// Gives an earlier revision the volume that has a folder's data now, in place of a copy or of the volume that it has left.
-pub(super) fn keep_in_rollback(current: &AppSpec, spec: &mut AppSpec) {
-    let own = &current.template.main.mounts;
-    for mount in own.volumes.iter().filter(|mount| !mount.read_only) {
-        keep_moved_data(current, mount, spec);
-    }
-    for mount in own.volumes.iter().filter(|mount| is_for_folder(current, mount) && own.has_source(mount)) {
-        let mounts = &spec.template.main.mounts;
-        let has_copy = mounts.files.iter().any(|file| file.path == mount.path && file.entries.is_some());
-        let is_free = mounts.volumes.iter().all(|other| other.path != mount.path && other.name != mount.name);
-        if is_free && spec.most_replicas() <= 1 && (has_copy || was_built_in(spec, current, &mount.path)) {
-            let size = current.volume_size(&mount.name);
-            spec.add_volume(VolumeMount { on_conflict: OnConflict::Stop, ..mount.clone() }, size);
-            spec.release.recreates |= current.release.recreates;
-        }
-    }
-}
-
-/// The folder was renamed, or has become a named volume. The earlier volume has only the data from before that.
-fn keep_moved_data(current: &AppSpec, mount: &VolumeMount, spec: &mut AppSpec) {
-    let is_left = |old: &VolumeMount| {
-        old.path == mount.path && is_for_folder(spec, old) && current.volumes().iter().all(|one| one.name != old.name)
-    };
-    let is_new = spec.volumes().iter().all(|old| old.name != mount.name);
-    let Some(index) = spec.volumes().iter().position(is_left).filter(|_| is_new) else { return };
-    let follows = current.template.main.mounts.has_source(mount);
-    let Mounts { volumes, files, .. } = &mut spec.template.main.mounts;
-    let old = volumes.remove(index);
-    files.retain(|file| follows || file.path != mount.path);
-    spec.volume_sizes.remove(&old.name);
-    let on_new_image = if follows { old.on_new_image } else { mount.on_new_image };
-    let kept = VolumeMount { on_new_image, on_conflict: OnConflict::Stop, ..mount.clone() };
-    spec.add_volume(kept, current.volume_size(&mount.name));
-    spec.release.recreates |= current.release.recreates;
-}
-
 fn is_empty(file: &FileMount) -> bool {
     let entries = file.entries.as_ref().filter(|_| file.packed.is_none());
     entries.is_some_and(|all| all.iter().all(|entry| is_placeholder(&entry.path)))
@@ -154,7 +118,7 @@ pub(super) fn drop_unneeded_sources(model: &Model, spec: &mut AppSpec) {
     }
 }
 
-fn is_for_folder(spec: &AppSpec, mount: &VolumeMount) -> bool {
+pub(super) fn is_for_folder(spec: &AppSpec, mount: &VolumeMount) -> bool {
     spec.template.project.as_ref().is_some_and(|project| is_volume_of_folder(project, &mount.name))
 }
 

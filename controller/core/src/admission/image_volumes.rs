@@ -9,7 +9,7 @@ use bellows_types::{AppSpec, Bytes, NodeId, RevisionNumber};
 use super::upgrade::require_latest;
 use crate::context::ClusterView;
 use crate::model::command::{AppDeclaration, KeptFiles, Refusal};
-use crate::model::volumes::{UnsavedFolder, key_in_command, mounts_volume, volume_keys};
+use crate::model::volumes::{UnsavedFolder, key_in_command, volume_keys};
 use crate::model::{App, Model, object_key};
 use crate::request::ImageVolumeNames;
 
@@ -66,37 +66,6 @@ pub(super) fn complete(
         }
     }
     files_to_keep(view, spec, folders)
-}
-
-/// Gives an earlier revision the volumes that an `apply` of its file would: those added since, and those for `folders`.
-///
-/// A rollback keeps the number of replicas, so what was disposable only for the sake of several is not any more.
-pub(super) fn keep_in_rollback(
-    view: &ClusterView<'_>,
-    app: &App,
-    spec: &mut AppSpec,
-    folders: &[String],
-) -> Result<Option<KeptFiles>, Refusal> {
-    let current = &app.current.spec;
-    let had_several = spec.most_replicas() > 1;
-    let mut restored = app.with_wanted(spec.clone());
-    let has_one = restored.most_replicas() <= 1;
-    let added = |path: &String| current.volumes().iter().any(|one| one.path == *path && is_for_image(current, one));
-    let (names, missing) = (names_of_stored(spec), undeclared(spec, folders));
-    let mut kept = None;
-    if !has_one && spec.job().is_none() {
-        spec.disposable.extend(missing.iter().filter(|path| !added(path)).cloned());
-    }
-    if !had_several {
-        kept = complete(view, spec, folders, names.as_ref())?;
-    } else if has_one && (restored.disposable.iter().any(added) || !missing.is_empty()) {
-        restored.disposable.retain(|path| !added(path));
-        kept = complete(view, &mut restored, folders, names.as_ref())?;
-        *spec = restored;
-    }
-    // Without the volume, the next replica would not wait for the copy.
-    volume_keys(current).filter(|key| !mounts_volume(spec, key)).try_for_each(|key| view.require_saved_files(&key))?;
-    Ok(kept)
 }
 
 /// A service of a project may be from a Compose file, whose volumes never stop a rollout.

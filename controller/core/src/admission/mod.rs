@@ -19,6 +19,7 @@ mod project_secrets;
 mod projects;
 mod relations;
 mod replica_counts;
+mod rollback_volumes;
 pub(crate) mod rollbacks;
 pub(crate) mod rollouts;
 mod runs;

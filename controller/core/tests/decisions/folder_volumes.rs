@@ -86,6 +86,27 @@ fn a_rollback_to_a_copy_of_the_folder_keeps_its_volume() {
 }
 
 #[test]
+fn a_rollback_keeps_the_volume_that_has_the_data_of_a_renamed_folder() {
+    let mut cluster = at_level(LATEST);
+    let renamed = |mode| {
+        let mut spec = with_copy(mode);
+        let mount = VolumeMount { name: "shop--dir-www".to_owned(), path: "/site".to_owned(), ..Default::default() };
+        spec.add_volume(mount, Bytes(1 << 30));
+        spec
+    };
+    // Another app stands for the `volume restore` that creates the new volume.
+    change(&mut cluster, apply(AppSpec { name: "filler".to_owned(), ..renamed(0o755) }));
+    create_volume(&mut cluster);
+    change(&mut cluster, Request::Remove { tenant: "default".to_owned(), name: "filler".to_owned(), expected: None });
+    change(&mut cluster, apply(with_volume(0o755, OnConflict::Stop)));
+    create_volume(&mut cluster);
+
+    change(&mut cluster, apply(renamed(0o700)));
+    change(&mut cluster, revise(Some(1)));
+    assert_eq!(current(&cluster, "web").template.main.mounts, renamed(0o755).template.main.mounts);
+}
+
+#[test]
 fn a_change_that_docker_does_not_see_drops_no_files_outside_volumes() {
     let mut cluster = at_level(LATEST);
     change(&mut cluster, apply(with_copy(0o755)));

@@ -171,6 +171,12 @@ fn replicas_share_a_folder_of_the_image_only_if_their_author_says_so() {
     refuse(&mut cluster, shared("/data/base", &["/data"]), "would write to volume d at once");
     cluster.accept(shared("/data", &[]));
     cluster.accept(shared("/data", &["/data"]));
+
+    let mut moved = shared("/rows", &["/rows"]);
+    if let Request::Apply { apps, .. } = &mut moved {
+        apps[0].spec.template.main.mounts.volumes[0].path = "/rows".to_owned();
+    }
+    refuse(&mut cluster, moved, "would write to volume d at once");
 }
 
 #[test]

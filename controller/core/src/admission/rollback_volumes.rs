@@ -1,0 +1,94 @@
+//! A rollback undoes a release and keeps the data: the earlier revision mounts the volumes that have it now.
+
+use bellows_types::AppSpec;
+use bellows_types::app::mounts::{Mounts, OnConflict, VolumeMount};
+
+use super::folder_volumes::is_for_folder;
+use super::image_volumes::{complete, is_for_image, names_of_stored, undeclared};
+use super::migrate::was_built_in;
+use super::projects::keep_shared;
+use crate::context::ClusterView;
+use crate::model::App;
+use crate::model::command::{KeptFiles, Refusal};
+use crate::model::volumes::{mounts_volume, volume_keys};
+
+/// Completes `spec`, a kept revision whose image has these `VOLUME`s. Returns the new volumes that get a replica's files.
+pub(super) fn keep_present(
+    view: &ClusterView<'_>,
+    app: &App,
+    spec: &mut AppSpec,
+    folders: &[String],
+) -> Result<Option<KeptFiles>, Refusal> {
+    let current = &app.current.spec;
+    for mount in current.volumes() {
+        if let Some(kept) =
+            in_place_of_left_volume(current, mount, spec).or_else(|| in_place_of_copy(current, mount, spec))
+        {
+            spec.add_volume(VolumeMount { on_conflict: OnConflict::Stop, ..kept }, current.volume_size(&mount.name));
+            spec.release.recreates |= current.release.recreates;
+        }
+    }
+    if volume_keys(current).any(|key| view.volume_users(&key).any(|user| user.id != app.id && user.run.is_none())) {
+        keep_shared(view.model, spec);
+    }
+    let kept = keep_image_volumes(view, app, spec, folders)?;
+
+    // Without the volume, the next replica would not wait for the copy.
+    volume_keys(current).filter(|key| !mounts_volume(spec, key)).try_for_each(|key| view.require_saved_files(&key))?;
+    Ok(kept)
+}
+
+/// Removes the volume of a folder that was renamed since, or has become a named volume. Returns the mount that replaces it.
+fn in_place_of_left_volume(current: &AppSpec, mount: &VolumeMount, spec: &mut AppSpec) -> Option<VolumeMount> {
+    let is_left = |old: &VolumeMount| {
+        old.path == mount.path && is_for_folder(spec, old) && current.volumes().iter().all(|one| one.name != old.name)
+    };
+    let is_new = !mount.read_only && spec.volumes().iter().all(|old| old.name != mount.name);
+    let index = spec.volumes().iter().position(is_left).filter(|_| is_new)?;
+
+    let follows = current.template.main.mounts.has_source(mount);
+    let Mounts { volumes, files, .. } = &mut spec.template.main.mounts;
+    let old = volumes.remove(index);
+    files.retain(|file| follows || file.path != mount.path);
+    spec.volume_sizes.remove(&old.name);
+    Some(VolumeMount { on_new_image: if follows { old.on_new_image } else { mount.on_new_image }, ..mount.clone() })
+}
+
+/// Returns the mount if the earlier revision has only a copy of its folder.
+fn in_place_of_copy(current: &AppSpec, mount: &VolumeMount, spec: &AppSpec) -> Option<VolumeMount> {
+    let mounts = &spec.template.main.mounts;
+    let follows = is_for_folder(current, mount) && current.template.main.mounts.has_source(mount);
+    let has_copy = mounts.files.iter().any(|file| file.path == mount.path && file.entries.is_some())
+        || was_built_in(spec, current, &mount.path);
+    let is_free = mounts.volumes.iter().all(|other| other.path != mount.path && other.name != mount.name);
+    (follows && has_copy && is_free && spec.most_replicas() <= 1).then(|| mount.clone())
+}
+
+/// Gives an earlier revision the volumes that an `apply` of its file would: those added since, and those for `folders`.
+///
+/// A rollback keeps the number of replicas, so what was disposable only for the sake of several is not any more.
+fn keep_image_volumes(
+    view: &ClusterView<'_>,
+    app: &App,
+    spec: &mut AppSpec,
+    folders: &[String],
+) -> Result<Option<KeptFiles>, Refusal> {
+    let current = &app.current.spec;
+    let had_several = spec.most_replicas() > 1;
+    let mut restored = app.with_wanted(spec.clone());
+    let has_one = restored.most_replicas() <= 1;
+    let added = |path: &String| current.volumes().iter().any(|one| one.path == *path && is_for_image(current, one));
+    let (names, missing) = (names_of_stored(spec), undeclared(spec, folders));
+    let mut kept = None;
+    if !has_one && spec.job().is_none() {
+        spec.disposable.extend(missing.iter().filter(|path| !added(path)).cloned());
+    }
+    if !had_several {
+        kept = complete(view, spec, folders, names.as_ref())?;
+    } else if has_one && (restored.disposable.iter().any(added) || !missing.is_empty()) {
+        restored.disposable.retain(|path| !added(path));
+        kept = complete(view, &mut restored, folders, names.as_ref())?;
+        *spec = restored;
+    }
+    Ok(kept)
+}
