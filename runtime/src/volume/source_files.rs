@@ -16,7 +16,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Uid, XattrFlags};
 use rustix::io::Errno;
@@ -35,7 +35,8 @@ const UNFINISHED: &str = ".bellows-source.new";
 const MAX_MANIFEST_BYTES: u64 = 256 << 20;
 /// An extended attribute of the root with the id of the last source. Unlike the manifest, no container can delete it.
 const LAST_SOURCE: &str = "trusted.bellows.source";
-/// The content of a path that leads through a file or a link of a container.
+/// The content of a path that leads through a file or a link of a container, or of a folder that its files keep
+/// from being replaced.
 const BLOCKED: &str = "blocked";
 
 /// A source, and how a volume gets it.
@@ -141,8 +142,15 @@ impl OpenVolume {
     ) -> io::Result<Vec<(PlannedWrite<'a>, Verdict)>> {
         let mut judged = Vec::new();
         let mut written = BTreeSet::new();
+        let deleted: BTreeSet<PathBuf> =
+            writes.iter().filter(|write| write.content == ABSENT).map(|write| write.path.clone().into()).collect();
         for write in writes {
-            let verdict = judge(&write, &self.found_at(&write.path, before)?, ignored, rule);
+            let mut found = self.found_at(&write.path, before)?;
+            let replaces_folder = found == FOLDER && ![FOLDER, ABSENT].contains(&&*write.content);
+            if replaces_folder && self.has_other_entries(Path::new(&write.path), &deleted)? {
+                found = BLOCKED.to_owned();
+            }
+            let verdict = judge(&write, &found, ignored, rule);
             written.extend(matches!(verdict, Verdict::Write | Verdict::Replace).then(|| write.path.clone()));
             judged.push((write, verdict));
         }
@@ -153,6 +161,18 @@ impl OpenVolume {
             }
         }
         Ok(judged)
+    }
+
+    /// Returns whether a folder has anything besides the `known` paths, at any depth.
+    fn has_other_entries(&self, path: &Path, known: &BTreeSet<PathBuf>) -> io::Result<bool> {
+        let Some(folder) = self.open_within(path, OFlags::DIRECTORY)? else { return Ok(false) };
+        for entry in fs::read_dir(path_of(&folder))? {
+            let inner = path.join(entry?.file_name());
+            if !known.contains(&inner) || self.has_other_entries(&inner, known)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn has_file(&self, path: &str) -> io::Result<bool> {
