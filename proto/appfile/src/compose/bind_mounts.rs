@@ -103,13 +103,20 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         let obstacle = "contains the project's secrets or .env, which `bellows diff` would show";
         return mount.refuse(format!("{shown} {obstacle}; mount single files, COPY it in a `build`, or {fill}"));
     }
-    // A database must not be overwritten by a later state of its source.
-    if is_writable && (is_data(source, target) || has_database(source)) {
+    // A database must not be overwritten by a later state of its source. Files that git tracks only seed the data.
+    let translation = volume_or(VolumeFiles::Copy, BindTranslation::Copy);
+    let is_seed = || match translation {
+        BindTranslation::Volume { .. } => {
+            ignore_files::is_all_tracked(source).or_else(|error| refuse_unreadable(draft, mount, source, &error))
+        }
+        _ => Ok(false),
+    };
+    if is_writable && (has_database(source) || (is_data(source, target) && !is_seed()?)) {
         return mount.refuse(format!(
             "{shown} has data, which a later `apply` could overwrite; add `:ro` for a copy, or {fill}"
         ));
     }
-    Ok(volume_or(VolumeFiles::Copy, BindTranslation::Copy))
+    Ok(translation)
 }
 
 fn refuse_built_database(draft: &AppDraft<'_>, mount: &Tree, context: &Path) -> ComposeResult {
@@ -142,7 +149,7 @@ pub fn ignored_files(
 }
 
 fn refuse_unreadable<T>(draft: &AppDraft<'_>, mount: &Tree, source: &Path, error: &std::io::Error) -> ComposeResult<T> {
-    mount.refuse(format!("cannot read the .gitignore or .dockerignore of {}: {error}", draft.project.shown(source)))
+    mount.refuse(format!("cannot tell which files of {} are ignored: {error}", draft.project.shown(source)))
 }
 
 /// Services also get the volume if they only read, so that they see what another one writes.

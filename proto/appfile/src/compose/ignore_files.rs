@@ -35,29 +35,32 @@ pub fn of_git(source: &Path) -> io::Result<Vec<String>> {
         let names: Vec<&str> = within.split_terminator('/').collect();
         patterns.extend(git_rules(&folder)?.iter().map(|rule| rule.with_parts(&[&*names, &rule.parts()].concat())));
     }
-    if source.ancestors().any(|folder| folder.join(".git").exists()) {
-        patterns.extend(untracked(&source)?);
-    }
+    // Another checkout also lacks the files that git neither tracks nor ignores.
+    let pattern = |path: &String| if path == "./" { ALL.to_owned() } else { format!("/{}", escaped(path)) };
+    patterns.extend(untracked(&source, &["--exclude-standard"])?.iter().flatten().map(pattern));
     Ok(patterns)
 }
 
-/// Returns the files that git neither tracks nor ignores, because another checkout lacks them too.
-///
-/// Without git, there is no other checkout.
-fn untracked(source: &Path) -> io::Result<Vec<String>> {
-    let arguments = ["ls-files", "-z", "--others", "--exclude-standard", "--directory", "--no-empty-directory"];
-    let output = match Command::new("git").args(arguments).current_dir(source).output() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+/// Returns whether git tracks all files of a folder. They are then its author's, and no products of a local run.
+pub fn is_all_tracked(folder: &Path) -> io::Result<bool> {
+    Ok(untracked(&folder.canonicalize()?, &[])?.is_some_and(|paths| paths.is_empty()))
+}
+
+/// Returns `None` without git or outside a repository, where there is no other checkout.
+fn untracked(source: &Path, options: &[&str]) -> io::Result<Option<Vec<String>>> {
+    if !source.ancestors().any(|folder| folder.join(".git").exists()) {
+        return Ok(None);
+    }
+    let arguments = ["ls-files", "-z", "--others", "--directory", "--no-empty-directory"];
+    let output = match Command::new("git").args(arguments).args(options).current_dir(source).output() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         output => output?,
     };
     if !output.status.success() {
         let cause = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
         return Err(io::Error::other(format!("git cannot list its untracked files: {cause}")));
     }
-
-    let listed = String::from_utf8_lossy(&output.stdout);
-    let pattern = |path| if path == "./" { ALL.to_owned() } else { format!("/{}", escaped(path)) };
-    Ok(listed.split_terminator('\0').map(pattern).collect())
+    Ok(Some(String::from_utf8_lossy(&output.stdout).split_terminator('\0').map(str::to_owned).collect()))
 }
 
 fn escaped(path: &str) -> String {

@@ -300,3 +300,32 @@ fn a_conflict_ends_the_wait_for_a_service_that_was_stopped() {
     assert_eq!(shell(cli, "shop-web", "busybox cat /site/page"), "own");
     project.cluster.end();
 }
+
+#[test]
+fn a_data_folder_takes_seed_files_from_git_and_a_link_replaces_no_folder_with_uploads() {
+    machine(&["busybox", "mkfs.ext4", "git"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let service = "{image: busybox, init: true, command: sleep 999, volumes: ['./data:/data']}";
+    let volumes = "{dir-data: {x-bellows: {size: 16Mi}}}";
+    project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
+    project.write("data/media/seed.csv", "a,b");
+    let git = |arguments: [&str; 2]| {
+        let status = std::process::Command::new("git").args(arguments).current_dir(project.path(".")).status();
+        assert!(status.expect("git is installed").success());
+    };
+    git(["init", "-q"]);
+    let untracked = project.command("apply -f . --wait").output().expect("it was built");
+    assert!(text(&untracked.stderr).contains("data has data"), "{untracked:?}");
+    git(["add", "data"]);
+    project.must("apply -f . --wait");
+    assert_eq!(shell(cli, "shop-web", "echo own >/data/media/photo; busybox cat /data/media/seed.csv"), "a,b");
+
+    fs::remove_dir_all(project.path("data/media")).expect("ours");
+    project.write("data/store/seed.csv", "a,b");
+    std::os::unix::fs::symlink("store", project.path("data/media")).expect("ours");
+    git(["add", "data"]);
+    assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "media""#));
+    assert_eq!(shell(cli, "shop-web", "busybox cat /data/media/photo"), "own\n");
+    project.cluster.end();
+}
