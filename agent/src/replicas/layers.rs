@@ -15,7 +15,7 @@ use bellows_types::error_chain;
 use bellows_types::volume::HeldLayer;
 
 use super::mounts::ReplicaMounts;
-use crate::volumes::VolumeError;
+use crate::volumes::{ClaimedLayer, VolumeError};
 
 impl ReplicaMounts {
     /// Returns the file of the replica's stored layer, if its app has one.
@@ -33,8 +33,12 @@ impl ReplicaMounts {
             claimed.map_err(|error| LaunchFailure::Transient(format!("its files: {}", error_chain(&error))))?;
         // A restart goes on with the files of the last attempt.
         self.volumes.set_layer_current(replica, false);
-        if let Some(predecessor) = claimed.as_ref().and_then(|layer| layer.predecessor) {
+        if let Some(layer @ &ClaimedLayer { predecessor: Some(predecessor), .. }) = claimed.as_ref() {
             self.containers.delete_files(predecessor);
+            // The service can run in its earlier size, and the next replica tries again.
+            if let Err(error) = self.volumes.grow_layer(layer, spec) {
+                tracing::warn!(%replica, error = error_chain(&error), "the writable layer keeps its earlier size");
+            }
         }
         Ok(claimed.map(|layer| layer.file))
     }

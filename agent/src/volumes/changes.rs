@@ -20,7 +20,7 @@ use super::stream::UsedData;
 use super::{CallCancellation, KeyListing, StoreState, VolumeError, VolumeStore, inode, length, report, sync_folder};
 
 /// Allocating it prepares a new file for being a volume, as Btrfs needs.
-const FIRST_BLOCK: Bytes = Bytes(4 << 10);
+pub(super) const FIRST_BLOCK: Bytes = Bytes(4 << 10);
 
 /// The files with which a volume is created.
 pub(crate) struct FirstFiles {
@@ -143,27 +143,36 @@ impl VolumeStore {
         }
     }
 
-    /// Grows a copy and renames it, because resize2fs has no journal. Until then the copy takes only the space of the data.
     fn grow_offline(&self, path: &Path, size: Bytes) -> Result<(), VolumeError> {
+        let growth = Bytes(size.0.saturating_sub(length(path)?));
+        self.replace_by_grown_copy(path, size, growth, self.unfinished(FIRST_BLOCK)?)?;
+        volume::reserve(path).map_err(failed_to("reserve the space of", path))
+    }
+
+    /// Grows a copy and renames it, because resize2fs has no journal. The copy takes only the space of the data, and the
+    /// disk must have `further` space besides.
+    pub(super) fn replace_by_grown_copy(
+        &self,
+        path: &Path,
+        size: Bytes,
+        further: Bytes,
+        copy: NamedTempFile,
+    ) -> Result<(), VolumeError> {
         let original = self.checked(path, UnmountedVolume::check)?;
         let ranges = &original.used_ranges().map_err(failed_to("read", path))?;
         let data = UsedData { file: original.file(), path, ranges, cancellation: &CallCancellation::default() };
-        let old_length = length(path)?;
-        self.require_room(Bytes(data.bytes() + size.0.saturating_sub(old_length)))?;
+        self.require_room(Bytes(data.bytes()) + further)?;
 
         let failed = |error| failed_to("grow", path)(error);
-        let copy = self.unfinished(FIRST_BLOCK)?;
-        copy.as_file().set_len(old_length.max(size.0)).map_err(failed)?;
+        copy.as_file().set_len(length(path)?.max(size.0)).map_err(failed)?;
         data.for_each(|offset, piece| copy.as_file().write_all_at(piece, offset).map_err(failed))?;
         let grown = UnmountedVolume::lock(copy.path()).map_err(failed)?;
         grown.fill_file().and_then(|()| grown.mount()?.remove_lost_and_found()).map_err(failed)?;
         copy.as_file().sync_all().map_err(failed)?;
 
-        // The rename is on disk before an app writes to the copy. Closing the original frees the space that the copy reserves.
+        // The rename is on disk before an app writes to the copy. Closing the original frees its space.
         copy.persist(path).map_err(|failure| failed(failure.error))?;
-        sync_folder(&self.folder)?;
-        drop(original);
-        volume::reserve(path).map_err(failed_to("reserve the space of", path))
+        path.parent().map_or(Ok(()), sync_folder)
     }
 
     fn create(

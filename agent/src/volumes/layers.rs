@@ -1,7 +1,7 @@
 //! The stored layers of services that follow Docker. The leader decides when they are deleted.
 //!
 //! A file in `layers` is called `APP.DIGEST.FIRST.LAST.RANK`, after the fields of [`HeldLayer`]. A replica takes over the
-//! free file of its template that has the highest precedence, or else gets an empty one.
+//! free file of its program that has the highest precedence, or else gets an empty one.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -15,10 +15,13 @@ use bellows_runtime::volume::{self, OpenVolume, UnmountedVolume};
 use bellows_types::volume::{HeldLayer, StoredLayer};
 use tempfile::NamedTempFile;
 
+use super::changes::FIRST_BLOCK;
 use super::error::failed_to;
 use super::layer_space::LayerCondition;
 use super::transfer::{copy_pieces, send_used_blocks};
-use super::{CallCancellation, StoreState, StreamFormat, UNFINISHED, VolumeError, VolumeStore, stream, sync_folder};
+use super::{
+    CallCancellation, StoreState, StreamFormat, UNFINISHED, VolumeError, VolumeStore, length, stream, sync_folder,
+};
 use crate::replicas::launch::container_limits;
 use crate::wire::convert::own_manifest;
 
@@ -76,6 +79,17 @@ impl VolumeStore {
             self.publish(&mut self.state());
         }
         Ok(Some(claimed))
+    }
+
+    /// Enlarges a claimed layer that no container has mounted, if its spec has a larger `scratch` by now.
+    pub(crate) fn grow_layer(&self, layer: &ClaimedLayer, spec: &AppSpec) -> Result<(), VolumeError> {
+        let size = Bytes(container_limits(spec).scratch_bytes);
+        if length(&layer.file)? >= size.0 {
+            return Ok(());
+        }
+        let copy = self.unfinished_layer()?;
+        volume::allocate(copy.as_file(), FIRST_BLOCK.0).map_err(failed_to("write", copy.path()))?;
+        self.replace_by_grown_copy(&layer.file, size, Bytes(0), copy)
     }
 
     /// As [`Self::claim_layer`], for a replica whose container has outlasted an earlier agent.

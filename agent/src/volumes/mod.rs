@@ -52,6 +52,7 @@ use self::error::failed_to;
 pub(crate) use self::export::BackupOutput;
 pub(crate) use self::file_lock::CallCancellation;
 use self::file_lock::FileWork;
+pub(crate) use self::layers::ClaimedLayer;
 use self::report::FileMeasurement;
 pub(crate) use self::stream::StreamFormat;
 
@@ -71,7 +72,7 @@ pub(crate) struct VolumeStore {
 struct StoreState {
     /// By replica and key.
     claims: BTreeMap<ReplicaId, BTreeMap<String, VolumeClaim>>,
-    layer_users: BTreeMap<ReplicaId, layers::ClaimedLayer>,
+    layer_users: BTreeMap<ReplicaId, ClaimedLayer>,
     unused_layers: BTreeMap<ReplicaId, layers::UnusedLayer>,
     /// The holders of file locks, by key and generation.
     work: BTreeMap<(String, VolumeGeneration), FileWork>,

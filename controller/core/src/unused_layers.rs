@@ -4,7 +4,7 @@
 //! when a later state of that file is in use.
 
 use bellows_types::volume::{HeldLayer, StoredLayer};
-use bellows_types::{AppId, AppSpec, NodeId, ReplicaId};
+use bellows_types::{AppId, AppSpec, NodeId, Reason, ReplicaId};
 
 use crate::context::ClusterView;
 use crate::ids::SessionId;
@@ -55,6 +55,20 @@ pub fn due_return(view: &ClusterView<'_>, app: AppId) -> Option<LayerReturn> {
         && view.state.apps.get(&app)?.returned_to != Some(attempt)
         && view.model.nodes.keys().any(|node| is_usable(view, *node, spec));
     is_due.then_some(LayerReturn { stand_in: replica.id, home, attempt })
+}
+
+/// Says that a service runs with other files than its own, because their node is lost.
+pub fn stand_in_notice(view: &ClusterView<'_>, app: &App) -> Option<Reason> {
+    let layer = layer_of(view, app.id, &app.serving().spec).filter(|_| view.wanted(app.id) == 1)?;
+    let (own, home) = first_file(view, layer, |_| true)?;
+    let (used, _) = first_file(view, layer, |node| !view.is_gone(node))?;
+    (!used.is_same_file(&own)).then(|| {
+        let text = format!(
+            "it runs without its files outside volumes until {} is back; what it writes there meanwhile becomes an orphan",
+            view.node_name(home)
+        );
+        Reason::new("stand_in", text)
+    })
 }
 
 /// Lists a file that is kept although no service is going to use it.

@@ -43,7 +43,12 @@ pub(crate) async fn complete_stored_apps(services: Services) {
         }
         let Ok(stored) = services.driver.read(stored_services).await else { continue };
         folders.retain(|_, read: &mut Option<Vec<String>>| read.is_some());
-        for app in stored.iter().filter(|app| !complete.contains(&app.id)).collect::<Vec<_>>() {
+        // The core keeps the folders of an app that `bellows scale` has enlarged, until it has one replica again.
+        let open: Vec<_> = stored.iter().filter(|app| !complete.contains(&app.id) || !app.noted.is_empty()).collect();
+        if may_complete && open.is_empty() {
+            return;
+        }
+        for app in open {
             match complete_app(&services, app, &mut folders, may_complete).await {
                 Ok(()) => complete.extend(may_complete.then_some(app.id)),
                 Err(status) if reported.insert((app.id, status.message().to_owned())) => {
@@ -51,9 +56,6 @@ pub(crate) async fn complete_stored_apps(services: Services) {
                 }
                 Err(_) => {}
             }
-        }
-        if may_complete && stored.iter().all(|app| complete.contains(&app.id)) {
-            return;
         }
         last_pass = Some((Instant::now(), may_complete));
     }
@@ -97,7 +99,7 @@ async fn complete_app(
         }
         folders.extend(known[image].clone().ok_or_else(|| Status::not_found("no controller has the image's config"))?);
     }
-    if folders.is_empty() || (!may_complete && folders.iter().eq(&app.noted)) {
+    if folders.iter().eq(&app.noted) && (folders.is_empty() || !may_complete) {
         return Ok(());
     }
     let request =

@@ -85,7 +85,7 @@ pub(super) fn apply(
 
 /// Restarts an app, or returns to a revision. Both keep a number of replicas that `bellows scale` has set.
 ///
-/// A volume has one version of the folder that it follows, so the apps that share that folder roll back together.
+/// A volume has one version of the folder that it follows, so the apps that share that folder return to it together.
 pub(super) fn revise(
     ctx: &AdmissionContext<'_>,
     app: &App,
@@ -107,11 +107,11 @@ pub(super) fn revise(
         let name = &other.current.spec.name;
         let restored = earlier.ok_or_else(|| Refusal::NotFound("it has no revision from that time".to_owned()));
         let restored = restored.and_then(|earlier| {
-            super::permissions::check_apply(ctx, &earlier.spec)?;
-            revised(ctx, other, *earlier.spec.clone(), true, folders)
+            super::permissions::check_apply(ctx, &earlier)?;
+            revised(ctx, other, earlier, true, folders)
         });
         own.notices.push(match restored.map(|restored| all.push(restored)) {
-            Ok(()) => format!("app {name} mounts the same folder, and rolls back too"),
+            Ok(()) => format!("app {name} mounts the same folder, and restarts with its earlier files"),
             Err(refusal) => {
                 format!("app {name} mounts the same folder, and may write its newer files again: {refusal}")
             }
@@ -155,6 +155,7 @@ fn revised(
     let kept = super::rollback_volumes::keep_present(view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
     replace_despite_kept_files(&mut spec, kept.as_ref());
     super::migrate::keep_layer(&mut spec, Some(app));
+    let mut notices = Vec::from_iter(projects::keep_layer_size(view.model, &mut spec));
     check_permitted(ctx, &spec)?;
     if is_rollback {
         check_packed_files(ctx, &spec, &[])?;
@@ -163,7 +164,6 @@ fn revised(
         return Err(Refusal::Conflict(problem));
     }
 
-    let mut notices = Vec::new();
     let spec = if is_rollback {
         let mut restored = RestoredSpec::of(view, app, &spec);
         restored.limit_to_requester(ctx);
@@ -214,6 +214,7 @@ fn complete(
     super::upgrade::check_fields(ctx.view.model, spec)?;
     let mut notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
     notices.extend(projects::check_layer(ctx.view.model, spec)?);
+    notices.extend(projects::keep_layer_size(ctx.view.model, spec));
     *spec = with_defaults(&ctx.view, std::mem::take(spec), app.default_memory);
     super::folder_volumes::keep_conflict_choices(ctx.view.model, spec);
     replace_despite_kept_files(spec, kept.as_ref());
@@ -267,6 +268,9 @@ fn release(
     specs.iter().try_for_each(|spec| super::permissions::check_routes(ctx, spec))?;
     relations::check(model, &specs, &removed)?;
     projects::check(view, &specs, &removed)?;
+    specs
+        .iter()
+        .try_for_each(|spec| projects::check_room_at_files(view, spec).map_err(|why| why.of_app(spec, apps.len())))?;
     let ports = PortCheck::new(*view, &specs, &removed);
     if let Some((spec, problem)) = specs.iter().find_map(|spec| Some((spec, ports.problem(spec)?))) {
         return Err(Refusal::Conflict(problem).of_app(spec, apps.len()));

@@ -74,6 +74,12 @@ pub(super) fn written_in_layer(
                 spec.name,
             )));
         }
+        if is_stranded && node.is_none() && app.runs.is_stopped {
+            return Err(Refusal::Conflict(format!(
+                "the new volume {name} would hide what the stopped service has written to {path}. Run \
+                 `bellows project start`, and apply the file again; the volume then takes those files over"
+            )));
+        }
         paths.push(path.clone());
     }
     Ok(paths)

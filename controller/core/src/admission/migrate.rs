@@ -1,10 +1,12 @@
 //! Says what the `VOLUME`s of apps are that earlier releases have stored. Only a leader can read the images for that.
 //!
-//! An app with one replica gets volumes, which take over that replica's files when it next stops. The folders of a
-//! larger app become disposable, as they have been. All kept revisions change, so that a rollback keeps the volumes.
+//! An app whose file allows one replica gets volumes as soon as it has no more. They take over that replica's files when
+//! it next stops. The folders of a larger app become disposable, as they have been. All kept revisions change, so that a
+//! rollback keeps the volumes.
 
 use std::collections::BTreeMap;
 
+use bellows_types::app::Scale;
 use bellows_types::app::mounts::{FileMount, SecretMount};
 use bellows_types::image_name::BUILT_PREFIX;
 use bellows_types::{AppId, AppSpec, Bytes, Generation, NodeId};
@@ -28,20 +30,29 @@ pub(super) fn complete(
     generation: Generation,
     folders: &[String],
 ) -> Result<AdmittedRequest, Refusal> {
-    let is_incomplete = |app: &&App| {
+    let is_incomplete = |app: &App| {
         app.run.is_none() && app.current.spec.job().is_none() && !undeclared(&app.current.spec, folders).is_empty()
     };
-    let Some(app) = view.model.apps.get(&id).filter(is_incomplete) else {
-        return Ok(AdmittedAction::Answer(Outcome::Done).into());
-    };
-    if !view.model.group.stores_new_data() || view.model.nodes.is_empty() {
+    let Some(app) = view.model.apps.get(&id) else { return Ok(AdmittedAction::Answer(Outcome::Done).into()) };
+    if !is_incomplete(app) {
+        return Ok(AdmittedAction::NoteFolders(id, Vec::new()).into());
+    }
+    let is_single = may_have_one(app);
+    // The volume must go to the node of the replica that `bellows scale` leaves.
+    let serving = view.replicas_of(id).filter(|(_, replica)| app.serving().runs_like(replica.revision));
+    let is_scaled_up = is_single && (app.wanted > 1 || (app.scaled_count().is_some() && serving.count() > 1));
+    if !view.model.group.stores_new_data() || view.model.nodes.is_empty() || is_scaled_up {
         return Ok(AdmittedAction::NoteFolders(id, folders.to_vec()).into());
     }
-    let is_single = is_single(app);
 
     let missing = undeclared(&app.current.spec, folders);
-    let revisions = completed_revisions(view, app, |spec| *spec = completed(view, spec, &missing, is_single));
-    let spec = completed(view, &app.current.spec, &missing, is_single);
+    let completed = |stored: &AppSpec| {
+        // A restart has stored the number of `bellows scale`.
+        let is_active = is_single && stored.most_replicas() > 1 && app.active_specs().any(|spec| spec == stored);
+        completed(view, &if is_active { app.with_wanted(stored.clone()) } else { stored.clone() }, &missing, is_single)
+    };
+    let revisions = completed_revisions(view, app, |spec| *spec = completed(spec));
+    let spec = completed(&app.current.spec);
     let nodes = place_volumes(view, app, &spec)?;
     let placed = |(key, mount)| nodes.get(&key).map(|node| (key, (*node, UnsavedFolder::of(app, &spec, mount))));
     let volumes = volume_keys(&spec).zip(spec.volumes()).filter_map(placed).collect();
@@ -69,15 +80,30 @@ pub(super) fn stop_single_writers_first(view: &ClusterView<'_>) -> Vec<Change> {
 }
 
 fn is_single(app: &App) -> bool {
-    app.wanted <= 1 && app.active_specs().all(|spec| spec.most_replicas() <= 1)
+    app.wanted <= 1 && may_have_one(app)
+}
+
+/// Returns whether the app's file allows at most one replica. A restart stores the number of `bellows scale` in its place.
+pub(super) fn may_have_one(app: &App) -> bool {
+    let has_one = |spec: &AppSpec| spec.most_replicas() <= 1;
+    let was_scaled_up = app.scaled_count().is_some()
+        && app.active_specs().all(|spec| matches!(spec.scale, Scale::Fixed { .. }))
+        && app.history().iter().any(|revision| has_one(&revision.spec));
+    was_scaled_up || app.active_specs().all(has_one)
 }
 
 impl ClusterView<'_> {
+    /// Returns a `VOLUME` of a stored app with one replica that has yet to get its volume.
+    pub fn folder_without_volume(&self, app: AppId) -> Option<String> {
+        let folders = &self.state.apps.get(&app).filter(|status| !status.image_folders.is_empty())?.image_folders;
+        let declared = self.model.apps.get(&app).filter(|declared| is_single(declared))?;
+        undeclared(&declared.current.spec, folders).into_iter().next()
+    }
+
     /// Keeps an app on new servers from starting without its volume. Only a stop could save its files afterwards.
     pub fn awaited_image_volume(&self, app: AppId) -> Option<String> {
-        let status = self.state.apps.get(&app).filter(|status| status.is_on_new_servers)?;
-        let declared = self.model.apps.get(&app).filter(|declared| is_single(declared))?;
-        let path = undeclared(&declared.current.spec, &status.image_folders).into_iter().next()?;
+        self.state.apps.get(&app).filter(|status| status.is_on_new_servers)?;
+        let path = self.folder_without_volume(app)?;
         Some(match require_latest(self.model, &format!("its volume for {path}")) {
             Ok(()) if bytes_to_restore(self) > Bytes(0) => format!(
                 "it waits for a volume for {path}, and those of the backup come first; run `bellows restore --volumes FOLDER`"
@@ -90,9 +116,9 @@ impl ClusterView<'_> {
 
 /// Refuses a request that stops a replica whose files no volume is to get yet.
 pub(super) fn check_stop(view: &ClusterView<'_>, request: &Request) -> Result<(), Refusal> {
-    for app in apps_stopped_by(view, request).into_iter().filter(|app| is_single(app)) {
-        let Some(status) = view.state.apps.get(&app.id).filter(|status| status.counts.alive() > 0) else { continue };
-        let Some(path) = undeclared(&app.current.spec, &status.image_folders).into_iter().next() else { continue };
+    for app in apps_stopped_by(view, request) {
+        let is_alive = view.state.apps.get(&app.id).is_some_and(|status| status.counts.alive() > 0);
+        let Some(path) = view.folder_without_volume(app.id).filter(|_| is_alive) else { continue };
         let what =
             format!("this can stop the replica of app {}, and keeping its files in {path}", app.current.spec.name);
         require_latest(view.model, &what)?;

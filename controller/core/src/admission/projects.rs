@@ -12,7 +12,9 @@ use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::key_in_command;
 use crate::model::volumes::volume_keys;
-use crate::model::{Model, object_key, split_key, with_tenant_flag};
+use crate::model::{App, Model, disk_quota, object_key, split_key, with_tenant_flag};
+use crate::placement::layers::node_with_files;
+use crate::placement::succession::can_grow_to;
 
 const MAX_LISTED_VOLUMES: usize = 20;
 
@@ -64,12 +66,8 @@ pub(super) fn keep_shared(model: &Model, spec: &mut AppSpec) {
 /// Several replicas cannot share those files, so they are set aside for a file that allows several.
 pub(super) fn check_layer(model: &Model, spec: &AppSpec) -> Result<Option<String>, Refusal> {
     let Some(before) = model.app_named(spec).map(|app| &app.current.spec) else { return Ok(None) };
-    let (old, new) = (&before.template.main, &spec.template.main);
-    let is_same_program = old.image_digest == new.image_digest && old.command == new.command && old.args == new.args;
-    let has_migration = spec.template.before_release.is_some();
-    let leaves_docker =
-        (spec.template.like_docker.is_none() || has_migration) && spec.job().is_none() && before.layer_spec().is_some();
-    if !leaves_docker || !is_same_program || old.env != new.env {
+    let leaves_files = before.layer_spec().is_some() && spec.layer_spec().is_none() && spec.job().is_none();
+    if !leaves_files || before.program() != spec.program() {
         return Ok(None);
     }
     if spec.most_replicas() > 1 || matches!(spec.scale, Scale::Auto(_)) {
@@ -79,15 +77,41 @@ pub(super) fn check_layer(model: &Model, spec: &AppSpec) -> Result<Option<String
                 .to_owned(),
         ));
     }
-    let remedy = match has_migration {
-        true => "run the migration as a service of its own instead of `before_release`",
-        false => "add `like_docker: {}` under `x-bellows`",
+    let remedy = if spec.template.before_release.is_some() {
+        "run the migration as a service of its own instead of `before_release`"
+    } else if spec.template.main.limits.scratch_on_disk {
+        "add `like_docker: {}` under `x-bellows`"
+    } else {
+        "remove `scratch_on`, and have `like_docker: {}` under `x-bellows`"
     };
     Err(Refusal::Conflict(format!(
         "with this `x-bellows`, the service would lose what it has written outside its volumes.\n  \
          to keep those files: {remedy}\n  \
          to start with the image's files: run `bellows rm {}`, which keeps the volumes, and apply the file",
         with_tenant_flag(&spec.tenant, &spec.name),
+    )))
+}
+
+/// Keeps the `scratch` of a service whose files stay, because quotas count it and their file cannot shrink.
+pub(super) fn keep_layer_size(model: &Model, spec: &mut AppSpec) -> Option<String> {
+    let before = &model.app_named(spec)?.current.spec;
+    let size = disk_quota::scratch_size(before);
+    (model.group.stores_new_data() && size > disk_quota::scratch_size(spec) && before.has_layer_of(spec)).then(|| {
+        spec.template.main.limits.scratch = before.template.main.limits.scratch;
+        format!("its `scratch` stays at {size} while it keeps its files outside volumes")
+    })
+}
+
+/// Refuses larger `resources` that do not fit beside a service's files. Its replica would stop for one that cannot start.
+pub(super) fn check_room_at_files(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
+    let grows = |app: &&App| !spec.resources().fits(&app.current.spec.resources());
+    let Some(app) = view.model.app_named(spec).filter(grows) else { return Ok(()) };
+    let home = node_with_files(view, app.id, spec).filter(|node| view.is_connected(*node));
+    let Some(home) = home.filter(|node| !can_grow_to(view, app.id, *node, spec.resources())) else { return Ok(()) };
+    Err(Refusal::Conflict(format!(
+        "node {node} has the service's files outside volumes, and lacks the capacity for its new `resources`. Lower them, \
+         or move the service with its files: run `bellows cordon {node}`, apply with `--wait`, and run `bellows uncordon {node}`",
+        node = view.node_name(home),
     )))
 }
 

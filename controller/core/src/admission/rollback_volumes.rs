@@ -1,11 +1,11 @@
 //! A rollback undoes a release and keeps the data: the earlier revision mounts the volumes that have it now.
 
 use bellows_types::AppSpec;
-use bellows_types::app::mounts::{Mounts, OnConflict, VolumeMount};
+use bellows_types::app::mounts::{Mounts, OnConflict, VolumeMount, is_within};
 
 use super::folder_volumes::is_for_folder;
 use super::image_volumes::{complete, is_for_image, names_of_stored, undeclared};
-use super::migrate::was_built_in;
+use super::migrate::{may_have_one, was_built_in};
 use super::projects::keep_shared;
 use crate::context::ClusterView;
 use crate::model::App;
@@ -21,9 +21,8 @@ pub(super) fn keep_present(
 ) -> Result<Option<KeptFiles>, Refusal> {
     let current = &app.current.spec;
     for mount in current.volumes() {
-        if let Some(kept) =
-            in_place_of_left_volume(current, mount, spec).or_else(|| in_place_of_copy(current, mount, spec))
-        {
+        let is_missed = replaces_copy(current, mount, spec) || is_split_off(current, mount, spec);
+        if let Some(kept) = is_missed.then(|| mount.clone()).or_else(|| in_place_of_left_volume(current, mount, spec)) {
             spec.add_volume(VolumeMount { on_conflict: OnConflict::Stop, ..kept }, current.volume_size(&mount.name));
             spec.release.recreates |= current.release.recreates;
         }
@@ -54,14 +53,25 @@ fn in_place_of_left_volume(current: &AppSpec, mount: &VolumeMount, spec: &mut Ap
     Some(VolumeMount { on_new_image: if follows { old.on_new_image } else { mount.on_new_image }, ..mount.clone() })
 }
 
-/// Returns the mount if the earlier revision has only a copy of its folder.
-fn in_place_of_copy(current: &AppSpec, mount: &VolumeMount, spec: &AppSpec) -> Option<VolumeMount> {
-    let mounts = &spec.template.main.mounts;
+/// Returns whether the earlier revision has only a copy of the volume's folder.
+fn replaces_copy(current: &AppSpec, mount: &VolumeMount, spec: &AppSpec) -> bool {
     let follows = is_for_folder(current, mount) && current.template.main.mounts.has_source(mount);
-    let has_copy = mounts.files.iter().any(|file| file.path == mount.path && file.entries.is_some())
+    let has_copy = spec.template.main.mounts.files.iter().any(|file| file.path == mount.path && file.entries.is_some())
         || was_built_in(spec, current, &mount.path);
-    let is_free = mounts.volumes.iter().all(|other| other.path != mount.path && other.name != mount.name);
-    (follows && has_copy && is_free && spec.most_replicas() <= 1).then(|| mount.clone())
+    follows && has_copy && can_add(mount, spec)
+}
+
+/// Returns whether the earlier revision has the volume's path within another volume, from which its data has moved.
+fn is_split_off(current: &AppSpec, mount: &VolumeMount, spec: &AppSpec) -> bool {
+    let mounts = &spec.template.main.mounts;
+    let has_data = !mount.read_only && !current.template.main.mounts.has_source(mount);
+    let is_around = |outer: &VolumeMount| !outer.read_only && is_within(&mount.path, &outer.path);
+    let is_unmounted = mounts.paths().iter().all(|(_, path)| *path != mount.path);
+    has_data && is_unmounted && mounts.volumes.iter().any(is_around) && can_add(mount, spec)
+}
+
+fn can_add(mount: &VolumeMount, spec: &AppSpec) -> bool {
+    spec.most_replicas() <= 1 && spec.volumes().iter().all(|other| other.path != mount.path && other.name != mount.name)
 }
 
 /// Gives an earlier revision the volumes that an `apply` of its file would: those added since, and those for `folders`.
@@ -77,6 +87,10 @@ fn keep_image_volumes(
     let had_several = spec.most_replicas() > 1;
     let mut restored = app.with_wanted(spec.clone());
     let has_one = restored.most_replicas() <= 1;
+    if !has_one && may_have_one(app) && !undeclared(current, folders).is_empty() {
+        // This stored app gets its volume when it is back at one replica.
+        return Ok(None);
+    }
     let added = |path: &String| current.volumes().iter().any(|one| one.path == *path && is_for_image(current, one));
     let (names, missing) = (names_of_stored(spec), undeclared(spec, folders));
     let mut kept = None;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bellows_types::AppSpec;
 use bellows_types::app::Scale;
 use bellows_types::app::mounts::{FileMount, VolumeMount};
+use bellows_types::{AppSpec, ImageManifests};
 
 use super::ports::split_taken_routes;
 use super::{AdmissionContext, permissions};
@@ -34,12 +34,12 @@ pub(super) fn target(app: &App, number: u32) -> Result<&Revision, Refusal> {
 
 /// Returns the other apps that would keep the newer files of a folder whose earlier ones `target` brings back.
 ///
-/// Each comes with the last revision that it had while `target` was current.
+/// Each comes with its present spec and the files that it had while `target` was current, if it has kept that revision.
 pub(super) fn with_same_folder<'a>(
     view: &ClusterView<'a>,
     app: &App,
     target: &Revision,
-) -> Vec<(&'a App, Option<&'a Revision>)> {
+) -> Vec<(&'a App, Option<AppSpec>)> {
     let current = &app.current.spec;
     let successor = app.history().into_iter().rfind(|later| later.number > target.number).unwrap_or(&app.current);
     let mut found = BTreeMap::new();
@@ -49,13 +49,32 @@ pub(super) fn with_same_folder<'a>(
         }
         for other in view.model.volume_users(&key).filter(|other| other.id != app.id && other.run.is_none()) {
             let earlier = other.history().into_iter().find(|old| old.at < successor.at);
-            let present = source_of(&other.current.spec, name);
-            if present.is_some() && present != earlier.and_then(|old| source_of(&old.spec, name)) {
-                found.insert(other.id, (other, earlier));
-            }
+            let earlier = earlier.and_then(|old| source_of(&old.spec, name));
+            let Some(present) = source_of(&other.current.spec, name).filter(|one| Some(one) != earlier.as_ref()) else {
+                continue;
+            };
+            let (_, restored) = found.entry(other.id).or_insert_with(|| (other, Some(*other.current.spec.clone())));
+            *restored = restored.take().and_then(|spec| with_source(spec, &present, &earlier?));
         }
     }
     found.into_values().collect()
+}
+
+/// Changes nothing else, because the operator has rolled back another app.
+fn with_source(mut spec: AppSpec, present: &VolumeSource<'_>, earlier: &VolumeSource<'_>) -> Option<AppSpec> {
+    let main = &mut spec.template.main;
+    match (present, earlier) {
+        (VolumeSource::Folder(present), VolumeSource::Folder(earlier)) => {
+            let folder = main.mounts.files.iter_mut().find(|file| file.path == present.path)?;
+            *folder = FileMount { path: present.path.clone(), ..(*earlier).clone() };
+        }
+        (VolumeSource::Image(..), VolumeSource::Image(digest, manifests)) => {
+            main.image_digest = (*digest).to_owned();
+            main.image_manifests = (*manifests).clone();
+        }
+        _ => return None,
+    }
+    Some(spec)
 }
 
 /// Keeps an operator who rolls back each app of a folder in turn from undoing the first rollback with the second.
@@ -76,14 +95,14 @@ pub(super) fn check_not_undone(app: &App, target: &Revision) -> Result<(), Refus
 enum VolumeSource<'a> {
     Folder(&'a FileMount),
     /// By its digest.
-    Image(&'a str),
+    Image(&'a str, &'a ImageManifests),
 }
 
 fn source_of<'a>(spec: &'a AppSpec, volume: &str) -> Option<VolumeSource<'a>> {
     let main = &spec.template.main;
     let mount = spec.volumes().iter().find(|mount| mount.name == volume && main.mounts.has_source(mount))?;
     let folder = main.mounts.files.iter().find(|file| file.path == mount.path);
-    Some(folder.map_or(VolumeSource::Image(&main.image_digest), VolumeSource::Folder))
+    Some(folder.map_or(VolumeSource::Image(&main.image_digest, &main.image_manifests), VolumeSource::Folder))
 }
 
 /// An earlier spec, as far as it is allowed now.

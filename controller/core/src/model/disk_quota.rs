@@ -95,10 +95,18 @@ pub fn log_retention(spec: &AppSpec) -> u128 {
 
 /// Returns the most that one replica writes to its node's disk, without volumes.
 pub fn disk_of_spec(spec: &AppSpec) -> Bytes {
-    let or = |size: Bytes, default: Bytes| if size == Bytes(0) { default } else { size };
     let has_layer = spec.template.main.limits.scratch_on_disk && !spec.template.main.options.read_only;
-    let layer = if has_layer { or(spec.template.main.limits.scratch, DEFAULT_SCRATCH) } else { Bytes(0) };
-    Bytes(layer.0.saturating_add(or(spec.template.main.limits.log, DEFAULT_REPLICA_LOG).0))
+    let layer = if has_layer { scratch_size(spec) } else { Bytes(0) };
+    Bytes(layer.0.saturating_add(or_default(spec.template.main.limits.log, DEFAULT_REPLICA_LOG).0))
+}
+
+/// Returns the size of a writable layer on disk.
+pub fn scratch_size(spec: &AppSpec) -> Bytes {
+    or_default(spec.template.main.limits.scratch, DEFAULT_SCRATCH)
+}
+
+fn or_default(size: Bytes, default: Bytes) -> Bytes {
+    if size == Bytes(0) { default } else { size }
 }
 
 /// Returns the larger size of the spec and of the last good revision, which starts replicas during a rollout.

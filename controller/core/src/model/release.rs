@@ -112,8 +112,12 @@ impl App {
 
     /// Keeps the present number of replicas in a spec with a fixed number.
     pub fn with_wanted(&self, mut spec: AppSpec) -> AppSpec {
-        if let (Scale::Fixed { replicas }, Scale::Fixed { .. }) = (&mut spec.scale, &self.current.spec.scale) {
-            *replicas = self.wanted;
+        let has_own_files = spec.layer_spec().is_some();
+        match (&mut spec.scale, &self.current.spec.scale) {
+            (Scale::Fixed { replicas }, Scale::Fixed { .. }) => *replicas = self.wanted,
+            // A policy may be at zero. A service that returns to its stored layer needs its one replica.
+            (Scale::Fixed { replicas }, Scale::Auto(_)) if !has_own_files => *replicas = self.wanted.max(*replicas),
+            _ => {}
         }
         spec
     }

@@ -137,7 +137,7 @@ pub fn may_wait_on_unheard_node(view: &ClusterView<'_>, app: AppId) -> bool {
 }
 
 /// Returns whether the app can have `total` on the node, in place of what its replicas there reserve.
-fn can_grow_to(view: &ClusterView<'_>, app: AppId, node: NodeId, total: Resources) -> bool {
+pub fn can_grow_to(view: &ClusterView<'_>, app: AppId, node: NodeId, total: Resources) -> bool {
     (total - reserved_by(view, app, node)).fits(&available_to(view, node, app))
 }
 

@@ -80,6 +80,9 @@ impl View<'_> {
         if cluster.is_paused(app) {
             return self.volume_reason(app).map(|reason| reason.text);
         }
+        if let Some(path) = cluster.folder_without_volume(app.id).filter(|_| self.model().group.stores_new_data()) {
+            return Some(format!("it has yet to get a volume for {path}; if that lasts, the leader's log says why"));
+        }
         let is_small = |key: &String| {
             let record = self.model().volumes.get(key).filter(|record| !cluster.may_write_files_of(key, record));
             record.is_some_and(|record| record.size < cluster.wanted_size(key))

@@ -8,6 +8,7 @@ use crate::placement::succession;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashDelay;
 use crate::state::replica::{Replica, ReplicaRole};
+use crate::unused_layers::stand_in_notice;
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
 use bellows_types::{ExitStatus, Timestamp};
@@ -91,6 +92,10 @@ impl View<'_> {
 
     /// Reports a problem that a replica has although it runs, such as a full file system.
     pub(super) fn warning(&self, app: AppId) -> Option<Reason> {
+        self.reported_warning(app).or_else(|| stand_in_notice(&self.cluster()?, self.model().apps.get(&app)?))
+    }
+
+    fn reported_warning(&self, app: AppId) -> Option<Reason> {
         let replica = self.state()?.replicas.get(self.app_status(app)?.warned?)?;
         let warning = replica.observed.failures().warnings.last()?;
         Some(Reason::new(&warning.code, format!("replica {}: {warning}", replica.id)))

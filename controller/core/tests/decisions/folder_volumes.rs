@@ -11,7 +11,7 @@ use bellows_types::{AppSpec, Bytes};
 use crate::image_volumes::create_volume;
 use crate::rollbacks::{at_level, change, current, revise};
 use crate::support::TestCluster;
-use crate::support::app::{app, apply};
+use crate::support::app::{app, apply, resources};
 
 /// The mode of the folder stands for its files.
 fn with_copy(mode: u32) -> AppSpec {
@@ -127,6 +127,60 @@ fn a_change_that_docker_does_not_see_drops_no_files_outside_volumes() {
         matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains("like_docker: {}")),
         "{outcome:?}"
     );
+}
+
+#[test]
+fn a_field_of_x_bellows_drops_no_files_outside_volumes() {
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, apply(with_copy(0o755)));
+    let before = current(&cluster, "web").clone();
+    let tuned = with_copy(0o755).with_resources(resources(200, 512)).with_template(|template| {
+        template.network.egress = true;
+        template.main.limits.scratch = Bytes(512 << 10);
+    });
+    change(&mut cluster, apply(tuned));
+    assert!(current(&cluster, "web").has_layer_of(&before));
+    assert_eq!(current(&cluster, "web").template.main.limits.scratch, before.template.main.limits.scratch);
+}
+
+#[test]
+fn a_rollback_changes_only_the_folder_of_an_app_that_shares_it() {
+    let service = |name: &str, mode, argument: &str| {
+        let spec = with_volume(mode, OnConflict::Stop).with_template(|template| {
+            template.main.mounts.volumes[0].shared = true;
+            template.main.args = vec![argument.to_owned()];
+        });
+        apply(AppSpec { name: name.to_owned(), ..spec })
+    };
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, service("worker", 0o755, "old"));
+    create_volume(&mut cluster);
+    for request in [service("web", 0o755, "old"), service("web", 0o700, "old"), service("worker", 0o700, "new")] {
+        change(&mut cluster, request);
+    }
+    change(&mut cluster, revise(Some(0)));
+    let worker = &current(&cluster, "worker").template.main;
+    assert_eq!((worker.mounts.files[0].mode, &*worker.args[0]), (0o755, "new"));
+}
+
+#[test]
+fn a_rollback_keeps_a_volume_that_was_split_off_another() {
+    let mut cluster = at_level(LATEST);
+    let with_volumes = |name: &str, paths: &[&str]| {
+        let mut spec = app(name, 1);
+        for path in paths {
+            let mount =
+                VolumeMount { name: path[1..].replace('/', "-"), path: (*path).to_owned(), ..Default::default() };
+            spec.add_volume(mount, Bytes(1 << 30));
+        }
+        spec
+    };
+    for paths in [&["/html"][..], &["/html", "/html/uploads"]] {
+        change(&mut cluster, apply(with_volumes("web", paths)));
+        create_volume(&mut cluster);
+    }
+    change(&mut cluster, revise(Some(1)));
+    assert_eq!(current(&cluster, "web").volumes().len(), 2);
 }
 
 #[test]

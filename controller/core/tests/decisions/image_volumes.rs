@@ -514,3 +514,30 @@ fn the_upgrade_keeps_a_second_server_off_a_volume_that_is_shared_for_a_reader() 
     assert_eq!(["db", "export", "web"].map(|name| stored(&cluster, name).release.recreates), [true, false, false]);
     cluster.accept(scale("web", 3));
 }
+
+#[test]
+fn a_stored_app_that_only_a_command_has_enlarged_gets_its_volume_when_it_has_one_replica_again() {
+    for is_restarted in [false, true] {
+        let mut cluster = before_the_upgrade();
+        deploy(&mut cluster, apply(app("wiki", 1)));
+        deploy(&mut cluster, scale("wiki", 2));
+        cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+        complete(&mut cluster, "wiki");
+        if is_restarted {
+            let folders = [(stored(&cluster, "wiki").template.main.image_digest, vec!["/data".to_owned()])].into();
+            let (tenant, name) = ("default".to_owned(), "wiki".to_owned());
+            deploy(&mut cluster, Request::Revise { tenant, name, roll_back_to: None, folders });
+        }
+        deploy(&mut cluster, scale("wiki", 3));
+        assert_eq!(cluster.running(cluster.app("wiki")).len(), 3);
+
+        cluster.accept(scale("wiki", 1));
+        complete(&mut cluster, "wiki");
+        assert_eq!(volumes(&cluster, "wiki"), [""; 0], "it is not known yet which replica stays");
+        assert_ne!(cluster.core.view().settled(cluster.app("wiki"), cluster.generation("wiki")), Settled::Yes);
+        complete(&mut cluster, "wiki");
+        let home = cluster.core.view().locate(cluster.running(cluster.app("wiki"))[0]).expect("it runs").1;
+        deploy(&mut cluster, revise("wiki", None));
+        assert!(matches!(create_volume(&mut cluster), (node, Some(_)) if node == home));
+    }
+}

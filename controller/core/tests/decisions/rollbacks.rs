@@ -5,14 +5,14 @@ use bellows_core::ids::NodeId;
 use bellows_core::input::{Request, Requester};
 use bellows_core::model::SealedSecret;
 use bellows_core::model::command::Change;
-use bellows_types::app::EgressRule;
 use bellows_types::app::mounts::SecretMount;
+use bellows_types::app::{EgressRule, Scale, ScalingPolicy};
 use bellows_types::feature_level::{LATEST, PREVIOUS};
 use bellows_types::{AppSpec, Bytes, Millis};
 
 use crate::accounts::{may, with_users};
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, digest, resources, route, scale};
+use crate::support::app::{app, apply, digest, elastic, resources, route, scale};
 
 pub fn at_level(level: u32) -> TestCluster {
     let mut cluster = TestCluster::new(Config::default());
@@ -177,4 +177,15 @@ fn a_user_rolls_back_without_the_route_that_needs_an_admin() {
 
     assert!(may(cluster, "ann", revise(Some(1))));
     assert_eq!(current(cluster, "web").traffic.routes, [route("own.example")]);
+}
+
+#[test]
+fn a_rollback_from_a_policy_keeps_the_number_of_replicas() {
+    let mut cluster = at_level(LATEST);
+    let policies = vec![ScalingPolicy::Concurrency { target: 10 }];
+    let with_policy = AppSpec { scale: Scale::Auto(elastic(5, 8, Millis(1_000), policies)), ..app("web", 1) };
+    for request in [apply(app("web", 1)), scale("web", 5), apply(with_policy), revise(Some(0))] {
+        change(&mut cluster, request);
+    }
+    assert_eq!(cluster.running(cluster.app("web")).len(), 5);
 }

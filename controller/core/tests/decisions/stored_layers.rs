@@ -6,7 +6,7 @@ use bellows_core::model::command::{NodeState, Outcome};
 use bellows_core::rules::Rules;
 use bellows_core::task::{Task, TaskResult};
 use bellows_core::view::settled::Settled;
-use bellows_types::app::mounts::FileMount;
+use bellows_types::app::mounts::{FileMount, VolumeMount};
 use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::feature_level::LATEST;
 use bellows_types::report::ShutdownProgress;
@@ -306,6 +306,8 @@ fn a_service_returns_to_its_files_with_their_node_and_those_of_its_stand_in_are_
         let stand_in = *old.iter().find(|id| agent.replicas.contains_key(id)).expect("it was replaced");
         let layer = cluster.agents[&home].facts.volumes.layers[0].layer;
         report(&mut cluster, other, HeldLayer::new(layer, stand_in));
+        let warning = cluster.core.view().app(layer.app).and_then(|row| row.warning);
+        assert_eq!(warning.map(|why| why.code.to_string()).as_deref(), Some("stand_in"));
 
         if has_rebooted {
             let now = cluster.core.now();
@@ -512,4 +514,35 @@ fn a_stopped_service_that_a_restored_backup_lacks_can_adopt_its_files_when_it_is
     cluster.accept(Request::AdoptOrphan { id: "release/default/blog".to_owned() });
     let Some((_, Task::RankLayer { layer: adopted, .. })) = cluster.tasks.pop_first() else { panic!("no call") };
     assert_eq!(adopted, HeldLayer { layer: StoredLayer { app: cluster.app("blog"), ..layer }, rank: 1, ..file });
+}
+
+#[test]
+fn a_new_volume_hides_no_files_of_a_stopped_service() {
+    let (mut cluster, _) = cluster();
+    deploy(&mut cluster, set_stopped(true));
+    let mut spec = service();
+    spec.add_volume(
+        VolumeMount { name: "db".to_owned(), path: "/db".to_owned(), ..Default::default() },
+        Bytes(1 << 30),
+    );
+    let outcome = cluster.request(apply(spec.clone()));
+    assert!(matches!(outcome, Some(Outcome::Refused(why)) if why.to_string().contains("bellows project start")));
+    deploy(&mut cluster, set_stopped(false));
+    deploy(&mut cluster, apply(spec));
+    assert!(crate::image_volumes::create_volume(&mut cluster).1.is_some());
+}
+
+#[test]
+fn no_service_stops_for_resources_that_do_not_fit_beside_its_files() {
+    let (mut cluster, home) = cluster();
+    let larger = || apply(service().with_resources(resources(100, 2_048)));
+    let outcome = cluster.request(larger());
+    assert!(matches!(outcome, Some(Outcome::Refused(why)) if why.to_string().contains("bellows cordon n")));
+
+    set_state(&mut cluster, home, NodeState::Cordoned);
+    deploy(&mut cluster, larger());
+    assert_eq!(nodes(&cluster), [home], "no node has room yet");
+    let large = cluster.join("n3", resources(4_000, 4_096), Default::default());
+    cluster.run(A_WHILE);
+    assert_eq!((end_copy(&mut cluster, TaskResult::Done), nodes(&cluster)), (large, vec![large]));
 }

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::container::OWN_ADDRESS;
 use super::validate::{Validator, number};
 use super::{AppKind, AppSpec, Scale, bounds};
 use crate::units::Millis;
@@ -82,27 +81,29 @@ impl AppSpec {
 
     /// Returns the part of the spec that decides which stored layer a replica gets. `None` if its files end with it.
     ///
-    /// As under Docker, a service keeps its files until its container would be created again. A migration must run
-    /// beside the old replica, so a service with one gets no stored layer.
+    /// A migration must run beside the old replica, so a service with one gets no stored layer.
     pub fn layer_spec(&self) -> Option<Self> {
         let template = &self.template;
         let is_stored =
             template.like_docker.is_some() && template.main.limits.scratch_on_disk && template.before_release.is_none();
-        let mut template = is_stored.then(|| template.clone())?;
-        template.restarts = 0;
-        // A route changes the ports, and `links` of another service change the names. Docker sees neither.
-        template.network.ports.clear();
-        let main = &mut template.main;
-        main.options.extra_hosts.retain(|_, address| address != OWN_ADDRESS);
-        let (name, digest) = self.layer_image();
-        (main.image, main.image_digest) = (name.to_owned(), digest.to_owned());
-        main.image_manifests = Default::default();
-        let mounts = &mut main.mounts;
-        mounts.secrets.iter_mut().for_each(|secret| secret.fixed_version = 0);
-        // Docker sees only that a folder is mounted, whatever its files are and however they get there.
-        mounts.volumes.clear();
-        mounts.files.clear();
-        Some(Self { template, ..Self::default() })
+        is_stored.then(|| self.program())
+    }
+
+    /// Returns the part of the spec that a program's files may depend on. An entrypoint often writes its settings only once.
+    ///
+    /// Docker creates a new container for each of these changes. The other fields may come from `x-bellows`, which it ignores.
+    pub fn program(&self) -> Self {
+        let (own, (name, digest)) = (&self.template.main, self.layer_image());
+        Self::default().with_template(|template| {
+            template.project.clone_from(&self.template.project);
+            let main = &mut template.main;
+            (main.image, main.image_digest) = (name.to_owned(), digest.to_owned());
+            main.command.clone_from(&own.command);
+            main.args.clone_from(&own.args);
+            main.env.clone_from(&own.env);
+            main.options.user.clone_from(&own.options.user);
+            main.options.read_only = own.options.read_only;
+        })
     }
 
     /// Makes its stored layer known by the same image as that of `earlier`, or else by its own.

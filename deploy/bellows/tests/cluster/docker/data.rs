@@ -165,3 +165,24 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
     until_layers(0);
     cluster.end();
 }
+
+#[test]
+fn a_larger_scratch_gives_the_files_of_a_service_more_space() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = crate::builds::BuildProject::new();
+    for (scratch, script, expected) in [
+        (
+            "64Mi",
+            "echo kept >/file; busybox dd if=/dev/zero of=/large bs=1M count=100 2>/dev/null || echo full; busybox rm /large",
+            "full\n",
+        ),
+        ("1Gi", "busybox dd if=/dev/zero of=/large bs=1M count=100 2>/dev/null && busybox cat /file", "kept\n"),
+    ] {
+        let extension = format!("{{like_docker: {{}}, resources: {{scratch: {scratch}}}}}");
+        let service = format!("{{image: busybox, init: true, command: sleep 999, x-bellows: {extension}}}");
+        project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}}}"));
+        project.must("apply -f . --wait");
+        assert_eq!(shell(&project.cluster.dev.cli, "shop-web", script), expected);
+    }
+    project.cluster.end();
+}
