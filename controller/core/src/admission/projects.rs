@@ -153,12 +153,14 @@ fn earlier_name(view: &ClusterView<'_>, spec: &AppSpec, mentioned: &BTreeSet<App
 pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
     let before = view.model.app_named(spec).into_iter().flat_map(|app| app.current.spec.volumes());
     let dropped = before.filter(|old| spec.volumes().iter().all(|new| new.name != old.name));
-    let notice = |old @ VolumeMount { path, name, .. }: &VolumeMount| match view.model.awaits_files(&spec.tenant, old) {
-        false => Some(format!("volume {name} is no longer mounted at {path}; it is kept with its data")),
-        true if spec.volumes().iter().any(|new| new.path == *path) => None,
-        true => Some(format!("the files in {path} end with the replica, and volume {name} stays empty")),
+    // The volume that takes its place gets the replica's files too.
+    let is_replaced = |old: &VolumeMount| {
+        view.model.awaits_files(&spec.tenant, old) && spec.volumes().iter().any(|new| new.path == old.path)
     };
-    dropped.filter_map(notice).collect()
+    let notice = |VolumeMount { path, name, .. }: &VolumeMount| {
+        format!("volume {name} is no longer mounted at {path}; it is kept with its data")
+    };
+    dropped.filter(|old| !is_replaced(old)).map(notice).collect()
 }
 
 /// Returns a notice for each volume that gets a smaller size than it has.

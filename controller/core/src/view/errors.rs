@@ -93,7 +93,9 @@ impl View<'_> {
         let spec = &declared.current.spec;
         let name = with_tenant_flag(&spec.tenant, &spec.name);
         if let Some(why) = cluster.stop_reason(declared) {
-            let text = format!("the rollout is stopped: {why}; revision {good} serves; {}", stopped_advice(declared));
+            let is_down = declared.has_no_trial() && self.app_status(declared.id)?.counts.current_ready == 0;
+            let state = if is_down && cluster.wanted(declared.id) > 0 { "starts again" } else { "serves" };
+            let text = format!("the rollout is stopped: {why}; revision {good} {state}; {}", stopped_advice(declared));
             return Some(Reason::new("rollout_stopped", text));
         }
         if declared.rollout == RolloutPhase::Deferred {
