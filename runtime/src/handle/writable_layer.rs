@@ -36,7 +36,9 @@ impl Runtime {
             Some(file) => {
                 // Two overlays must not share a writable layer.
                 self.slots.flush();
+                let targets = spec.mounts.iter().map(|mount| &*mount.target);
                 volume::mount_layer(file, first_id)
+                    .and_then(|layer| volume::renew_mount_points(&layer, targets).map(|()| layer))
             }
         };
         mounted.map_err(|source| Error::DiskLayer { id: spec.id.clone(), folder: folder.clone(), source })

@@ -19,6 +19,7 @@ mod fill;
 mod health;
 mod hidden_files;
 mod layer_space;
+mod mount_points;
 mod offline;
 mod populate;
 mod programs;
@@ -46,6 +47,7 @@ use rustix::mount::MountAttrFlags;
 
 pub use self::health::{FileSystemUsage, VolumeHealth, inspect};
 pub use self::layer_space::MountedLayer;
+pub(crate) use self::mount_points::renew_mount_points;
 pub use self::offline::{UnmountedVolume, format};
 pub use self::populate::writer_of;
 pub use self::programs::missing_requirement;

@@ -186,3 +186,25 @@ fn a_larger_scratch_gives_the_files_of_a_service_more_space() {
     }
     project.cluster.end();
 }
+
+#[test]
+fn an_earlier_mount_leaves_nothing_in_the_files_of_a_service() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = crate::builds::BuildProject::new();
+    project.write("file", "text\n");
+    project.write("folder/inner", "inner\n");
+    for (mounts, script, expected) in [
+        ("['./file:/conf:ro']", "busybox touch /own; busybox cat /conf", "text\n"),
+        ("['./folder:/conf:ro', './file:/own:ro']", "busybox cat /conf/inner", "inner\n"),
+        ("['data:/conf']", "echo /conf/*", "/conf/*\n"),
+        ("['./file:/conf:ro']", "busybox cat /conf", "text\n"),
+        ("[]", "echo /con[f] /ow[n]", "/con[f] /own\n"),
+    ] {
+        let service = format!("{{image: busybox, init: true, command: sleep 999, volumes: {mounts}}}");
+        let volumes = "{data: {x-bellows: {size: 16Mi}}}";
+        project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
+        project.must("apply -f . --wait --timeout 60s");
+        assert_eq!(shell(&project.cluster.dev.cli, "shop-web", script), expected, "{mounts}");
+    }
+    project.cluster.end();
+}
