@@ -9,7 +9,8 @@ use bellows_image::files::{create_private_dir, replace_file, sync_dir};
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 
-use super::manifest::{BackupManifest, MANIFEST_FILE, NAME_FORMAT, StoredBackup, backups_in};
+use super::manifest::{BackupManifest, CLUSTER_FILE, MANIFEST_FILE, NAME_FORMAT, StoredBackup, backups_in};
+use crate::backup_file::{BackupInput, UnsealError};
 use crate::failure::Failure;
 use crate::output;
 
@@ -73,12 +74,22 @@ impl BackupDestination {
     }
 
     /// Deletes the backups that are older than the newest `keep` complete ones, of which the new backup is one.
-    pub(super) fn prune(&self, keep: NonZeroUsize) -> Result<Vec<PathBuf>, Failure> {
+    ///
+    /// Those with another passphrase stay, because the new one may be mistyped.
+    pub(super) fn prune(&self, keep: NonZeroUsize, passphrase: &str) -> Result<Vec<PathBuf>, Failure> {
         let mut complete = 1;
         let mut deleted = Vec::new();
         for StoredBackup { path, manifest } in &self.earlier {
             if complete < keep.get() {
                 complete += usize::from(manifest.failed.is_empty());
+                continue;
+            }
+            let opened = BackupInput::open(&path.join(CLUSTER_FILE)).map(|file| file.unseal(Some(passphrase)));
+            if let Ok(Err(UnsealError::Passphrase)) = opened {
+                output::message!(
+                    "warning: {} has another passphrase, so it is kept; delete it if you have changed the passphrase",
+                    path.display()
+                );
                 continue;
             }
             let renamed = fs::rename(path, self.partial()).and_then(|()| sync_dir(&self.folder));

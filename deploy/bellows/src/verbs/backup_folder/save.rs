@@ -82,7 +82,7 @@ pub(in crate::verbs) async fn save(
     if let Err(failure) = &recorded {
         output::message!("warning: the backup is complete, but the cluster has not recorded it: {}", failure.message());
     }
-    let deleted = run.destination.prune(keep)?;
+    let deleted = run.destination.prune(keep, &run.sealing.passphrase)?;
 
     let volumes = &run.manifest.volumes;
     let size = run.cluster_bytes + volumes.values().map(|saved| saved.size_bytes).sum::<u64>();

@@ -233,6 +233,7 @@ fn a_backup_that_fails_never_replaces_a_good_one() {
     ["cache", "spare"].into_iter().for_each(|name| cluster.fill("default", name, "n2"));
     let unsaved = "warning: no complete backup has default/cache, default/data, default/spare";
     assert_eq!((cluster.backup_warnings(), cluster.last_success()), (vec![unsaved.to_owned()], 0));
+    another_passphrase_deletes_no_backup(&cluster);
     assert!(cluster.back_up_all().status.success());
     let (first, first_success) = (cluster.backups(), cluster.last_success());
     assert!(first_success > 0 && cluster.backup_warnings().is_empty());
@@ -289,4 +290,15 @@ fn a_full_disk_keeps_the_earlier_backup(cluster: &DataCluster) {
         .output()
         .expect("it is installed");
     assert!(output.status.success() && text(&output.stderr).contains("one backup more than --keep"), "{output:?}");
+}
+
+fn another_passphrase_deletes_no_backup(cluster: &DataCluster) {
+    let folder = cluster.file("mistyped");
+    let back_up = |passphrase| {
+        cluster.cli.run_with_input(&["backup", "--all", &folder, "--keep=1", "--passphrase-stdin"], passphrase)
+    };
+    assert!(back_up(PASSPHRASE).status.success());
+    let output = back_up("not the passphrase");
+    assert!(output.status.success() && text(&output.stderr).contains("has another passphrase"), "{output:?}");
+    assert_eq!(fs::read_dir(&folder).expect("it exists").count(), 3, "two backups and the lock");
 }
