@@ -111,7 +111,14 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         }
         _ => Ok(false),
     };
-    if is_writable && (has_database(source) || (is_data(source, target) && !is_seed()?)) {
+    if let Some(file) = database_files(source).next().filter(|_| is_writable && !is_data(source, target)) {
+        return mount.refuse(format!(
+            "{shown} has the database {}, which a later `apply` could write over the service's; move it out of the \
+             folder, and the service keeps its own. To start the service with it, {fill}",
+            draft.project.shown(&file)
+        ));
+    }
+    if is_writable && is_data(source, target) && (has_database(source) || !is_seed()?) {
         return mount.refuse(format!(
             "{shown} has data, which a later `apply` could overwrite; add `:ro` for a copy, or {fill}"
         ));

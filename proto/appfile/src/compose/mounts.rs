@@ -131,8 +131,10 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
     match translation {
         BindTranslation::LeftOut(reason) => note("", &format!("has no effect: {reason}")),
         BindTranslation::Copy => {
-            if is_writable {
+            if is_writable && source.is_dir() {
                 note(&shown, "is copied and is read-only; add `:ro`, or use a named volume for data");
+            } else if is_writable {
+                note(&shown, "is copied and is read-only; add `:ro`, or to write to it, mount a folder that has it");
             }
             draft.app.push("files", mount.holding(json!({ "path": path, "from": shown })));
         }

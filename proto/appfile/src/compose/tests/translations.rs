@@ -152,7 +152,7 @@ fn names_signals_and_optional_dependencies_work_as_under_docker() {
     check(
         false,
         &[
-            ("volumes: ['./flask:/app']", &["has data"]),
+            ("volumes: ['./flask:/app']", &["has the database flask/instance/app.db"]),
             ("scale: 0\n    x-bellows: {kind: job}", &["switch off a job"]),
         ],
     );
