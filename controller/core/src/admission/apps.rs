@@ -196,6 +196,7 @@ fn complete(
     super::folder_volumes::drop_unneeded_sources(ctx.view.model, spec);
     if app.image_volumes.is_some() {
         projects::keep_shared(ctx.view.model, spec);
+        super::image_volumes::mark_declared(spec);
     }
     choose_protocols(&ctx.view, spec, &app.ports_without_protocol);
     super::image_volumes::check_assumed_sharing(ctx.view.model, spec, &app.image.folders, &app.assumed_shared)?;
@@ -285,6 +286,7 @@ fn release(
         app.notices.extend(projects::unchanged_sizes(view, &app.spec));
         app.notices.extend(signals::missing_reader(view, &app.spec));
     }
+    admitted.iter_mut().take(1).for_each(|app| app.notices.extend(projects::left_volumes(view, &specs, &removed)));
     let new_volumes = provide_volumes(view, &mut admitted, &kept_files)?;
     model.check_apps(&apps, &new_volumes, &removed, &secrets)?;
     let unchanged = match &apps[..] {

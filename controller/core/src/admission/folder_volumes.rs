@@ -170,7 +170,8 @@ pub(super) fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String
     let leaves_docker =
         before.template.like_docker.is_some() && (spec.template.like_docker.is_none() || spec.most_replicas() > 1);
     let mount = writable.find(|mount| {
-        let is_copy = has_files(spec, &mount.path) && (leaves_docker || !has_files(before, &mount.path));
+        let is_copy = has_files(spec, &mount.path)
+            && (leaves_docker || (is_for_folder(before, mount) && !has_files(before, &mount.path)));
         // The copy of a build context is in the image.
         (is_copy || (leaves_docker && mount.on_new_image == OnNewImage::Update))
             && spec.volumes().iter().all(|kept| kept.path != mount.path)

@@ -16,6 +16,9 @@ use crate::request::ImageVolumeNames;
 /// Images declare these only to get a fast or writable folder. A volume would cost them their rolling releases.
 const TEMPORARY_FOLDERS: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/var/run"];
 
+/// Marks a volume that a Compose file declares under the name of one that Bellows has added. The volume's name follows.
+const DECLARED_LABEL: &str = "bellows-declared-";
+
 /// Gives a service with at most one replica its volumes, and refuses a larger one that does not declare these folders.
 ///
 /// Returns the new volumes that get the files of a running replica.
@@ -117,6 +120,21 @@ pub(super) fn is_for_image(spec: &AppSpec, mount: &VolumeMount) -> bool {
     });
     let mut prefixes = [Some(spec.name.clone()), of_compose].into_iter().flatten();
     !mount.shared && prefixes.any(|prefix| volume_name(&prefix, &mount.path) == mount.name)
+}
+
+/// Records which volumes of a Compose file have the name for a `VOLUME`, because no field tells them from added ones.
+pub(super) fn mark_declared(spec: &mut AppSpec) {
+    let declared = spec.volumes().iter().filter(|mount| is_for_image(spec, mount));
+    let labels: Vec<_> =
+        declared.map(|mount| (shortened(format!("{DECLARED_LABEL}{}", mount.name)), "true".to_owned())).collect();
+    spec.labels.extend(labels);
+}
+
+/// Returns whether Bellows has added the volume for a `VOLUME`, and the app's file does not declare it.
+pub(super) fn is_added(spec: &AppSpec, mount: &VolumeMount) -> bool {
+    let is_labelled = spec.labels.contains_key(&shortened(format!("{DECLARED_LABEL}{}", mount.name)));
+    let is_of_compose = spec.template.project.is_some() && !is_labelled;
+    is_for_image(spec, mount) && (mount.on_new_image == OnNewImage::Stop || is_of_compose)
 }
 
 /// Refuses an empty volume in place of one that Bellows has added, of which the file's author may not know.

@@ -93,11 +93,16 @@ pub(super) fn may_have_one(app: &App) -> bool {
 }
 
 impl ClusterView<'_> {
-    /// Returns a `VOLUME` of a stored app with one replica that has yet to get its volume.
-    pub fn folder_without_volume(&self, app: AppId) -> Option<String> {
+    /// Returns a `VOLUME` of a stored app that gets a volume, now or when it is back at one replica.
+    pub fn folder_awaiting_volume(&self, app: AppId) -> Option<String> {
         let folders = &self.state.apps.get(&app).filter(|status| !status.image_folders.is_empty())?.image_folders;
-        let declared = self.model.apps.get(&app).filter(|declared| is_single(declared))?;
+        let declared = self.model.apps.get(&app).filter(|declared| may_have_one(declared))?;
         undeclared(&declared.current.spec, folders).into_iter().next()
+    }
+
+    /// As [`Self::folder_awaiting_volume`], if that volume is due now.
+    pub fn folder_without_volume(&self, app: AppId) -> Option<String> {
+        self.folder_awaiting_volume(app).filter(|_| self.model.apps.get(&app).is_some_and(is_single))
     }
 
     /// Keeps an app on new servers from starting without its volume. Only a stop could save its files afterwards.

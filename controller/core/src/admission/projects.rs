@@ -3,15 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::Scale;
-use bellows_types::app::mounts::VolumeMount;
+use bellows_types::app::mounts::{OnNewImage, VolumeMount};
 use bellows_types::reason::count;
 use bellows_types::{AppId, AppSpec, Bytes, NodeId};
 
 use super::{AdmittedApp, folder_volumes};
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
-use crate::model::volumes::key_in_command;
-use crate::model::volumes::volume_keys;
+use crate::model::volumes::{key_in_command, mounts_volume, volume_keys};
 use crate::model::{App, Model, disk_quota, object_key, split_key, with_tenant_flag};
 use crate::placement::layers::node_with_files;
 use crate::placement::succession::can_grow_to;
@@ -43,7 +42,32 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
                 is_left.then(|| describe_misspelling(&key, similar))
             })
         };
+        let problem = problem.or_else(|| undone_rollback(view, spec, specs));
         problem.or_else(misspelled).map_or(Ok(()), |problem| Err(Refusal::Conflict(problem).of_app(spec, specs.len())))
+    })
+}
+
+/// Finds a rolled-back service into whose mounted build context `spec` would begin to write the files of another build.
+fn undone_rollback(view: &ClusterView<'_>, spec: &AppSpec, requested: &[&AppSpec]) -> Option<String> {
+    let before = view.model.app_named(spec).map(|app| &app.current.spec);
+    let is_joined = |(key, mount): &(String, &VolumeMount)| {
+        mount.on_new_image == OnNewImage::Update && before.is_none_or(|before| !mounts_volume(before, key))
+    };
+    let stays_rolled_back = |other: &&App| {
+        let (own, digest) = (&other.current.spec, &other.current.spec.template.main.image_digest);
+        let next = requested.iter().find(|next| (&next.tenant, &next.name) == (&own.tenant, &own.name));
+        other.keeps_restored_image
+            && own.name != spec.name
+            && *digest != spec.template.main.image_digest
+            && next.is_none_or(|next| next.template.main.image_digest == *digest)
+    };
+    volume_keys(spec).zip(spec.volumes()).filter(is_joined).find_map(|(key, mount)| {
+        let other = &view.volume_users(&key).find(stays_rolled_back)?.current.spec.name;
+        Some(format!(
+            "app {other} is rolled back, and the build of {} would replace its files in {}; to release the local files \
+             for both, apply with --build",
+            spec.name, mount.path
+        ))
     })
 }
 
@@ -161,6 +185,22 @@ pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
         format!("volume {name} is no longer mounted at {path}; it is kept with its data")
     };
     dropped.filter(|old| !is_replaced(old)).map(notice).collect()
+}
+
+/// Returns a notice for each volume that only the pruned apps have used. A renamed service gets a new one for a `VOLUME`.
+pub(super) fn left_volumes(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeSet<AppId>) -> Vec<String> {
+    let pruned = removed.iter().filter_map(|id| view.model.apps.get(id)).map(|app| &app.current.spec);
+    let mounts: BTreeMap<_, _> = pruned.flat_map(|spec| volume_keys(spec).zip(spec.volumes())).collect();
+    let wanted: BTreeSet<String> =
+        specs.iter().filter(|_| !mounts.is_empty()).flat_map(|spec| volume_keys(spec)).collect();
+    let is_left = |key: &String| !wanted.contains(key) && view.volume_users(key).all(|user| removed.contains(&user.id));
+    let notice = |VolumeMount { name, path, .. }: &VolumeMount| {
+        format!(
+            "volume {name} of a removed app is kept with its data; if that app was renamed, mount a volume with \
+             `name: {name}` at {path}"
+        )
+    };
+    mounts.into_iter().filter(|(key, _)| is_left(key)).map(|(_, mount)| notice(mount)).collect()
 }
 
 /// Returns a notice for each volume that gets a smaller size than it has.

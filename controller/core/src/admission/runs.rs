@@ -5,7 +5,7 @@ use bellows_types::app::{RunOptions, Scale};
 use bellows_types::{AppId, AppSpec, ExitStatus};
 
 use super::apps::check_permitted;
-use super::image_volumes::is_for_image;
+use super::image_volumes::is_added;
 use super::{AdmissionContext, AdmittedAction, AdmittedRequest};
 use crate::model::checks::check_fields;
 use crate::model::command::{Change, Outcome, Refusal};
@@ -85,7 +85,7 @@ fn leave_out_used_volumes(app: &App, spec: &mut AppSpec, may_share: bool) -> Vec
         return Vec::new();
     }
     let Mounts { volumes, files, .. } = &mut spec.template.main.mounts;
-    for volume in volumes.iter_mut().filter(|volume| may_share && !is_for_image(own, volume)) {
+    for volume in volumes.iter_mut().filter(|volume| may_share && !is_added(own, volume)) {
         volume.shared |= own.template.project.is_some() || own.template.main.mounts.has_source(volume);
     }
 
@@ -93,7 +93,7 @@ fn leave_out_used_volumes(app: &App, spec: &mut AppSpec, may_share: bool) -> Vec
     for volume in volumes.extract_if(.., |volume| !volume.shared) {
         let VolumeMount { name, path, .. } = &volume;
         spec.volume_sizes.remove(name);
-        if !is_for_image(own, &volume) && files.iter().all(|file| file.path != *path) {
+        if !is_added(own, &volume) && files.iter().all(|file| file.path != *path) {
             files.push(FileMount {
                 path: path.clone(),
                 entries: Some(Vec::new()),

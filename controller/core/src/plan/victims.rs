@@ -65,8 +65,9 @@ pub fn retirement_rank(view: &ClusterView<'_>, replica: &Replica) -> RetirementR
 /// Returns up to `count` replicas with this role, the best victim first.
 pub fn victims(view: &ClusterView<'_>, app: AppId, role: ReplicaRole, count: usize) -> Vec<ReplicaSlot> {
     let candidates = view.replicas_of(app).filter(|(_, replica)| replica.role == role && may_retire(replica));
-    // The oldest replica has the files of a service that follows Docker.
-    let has_files = view.model.apps.get(&app).is_some_and(|one| one.serving().spec.template.like_docker.is_some());
+    // The oldest replica has the files of a service that follows Docker, and of a stored app that has yet to get a volume.
+    let has_files = view.model.apps.get(&app).is_some_and(|one| one.serving().spec.template.like_docker.is_some())
+        || view.folder_awaiting_volume(app).is_some();
     let rank = |replica| if has_files { newest_first(replica) } else { retirement_rank(view, replica) };
     first_victims(view, app, candidates.map(|(slot, replica)| (rank(replica), slot)).collect(), count)
 }

@@ -3,7 +3,7 @@
 use bellows_core::input::{AppRequest, Request};
 use bellows_core::model::command::Outcome;
 use bellows_types::app::files::{DeclaredContent, DeclaredEntry};
-use bellows_types::app::mounts::{FileMount, OnConflict, VolumeMount};
+use bellows_types::app::mounts::{FileMount, OnConflict, OnNewImage, VolumeMount};
 use bellows_types::app::{Port, Protocol};
 use bellows_types::feature_level::LATEST;
 use bellows_types::{AppSpec, Bytes};
@@ -250,4 +250,41 @@ fn the_single_writer_of_a_shared_volume_is_not_scaled_up() {
         matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains("single writer")),
         "{outcome:?}"
     );
+}
+
+#[test]
+fn a_run_mounts_a_declared_volume_that_has_the_name_of_an_added_one() {
+    let mut cluster = at_level(LATEST);
+    let mut spec = app("web", 1).with_template(|template| template.project = Some("shop".to_owned()));
+    let mount = VolumeMount { name: "web--db".to_owned(), path: "/db".to_owned(), ..VolumeMount::default() };
+    spec.add_volume(mount, Bytes(1 << 30));
+    let mut request = apply(spec);
+    if let Request::Apply { apps, .. } = &mut request {
+        apps[0].image_volumes = Some(Default::default());
+    }
+    change(&mut cluster, request);
+    cluster.accept(crate::jobs::run_request("web", &["sh"]));
+    let run = cluster.core.model().apps.values().find(|app| app.run.is_some()).expect("it was started");
+    assert_eq!(run.current.spec.volumes().len(), 1);
+}
+
+#[test]
+fn a_new_service_writes_no_other_build_into_the_folder_of_a_rolled_back_one() {
+    let built = |name: &str, build: &str| {
+        let mut spec = app(name, 1).with_template(|template| {
+            template.project = Some("shop".to_owned());
+            template.main.image_digest = format!("sha256:{build}");
+        });
+        let (name, path, on_new_image) = ("shop-dir".to_owned(), "/app".to_owned(), OnNewImage::Update);
+        spec.add_volume(VolumeMount { name, path, on_new_image, shared: true, ..Default::default() }, Bytes(1 << 30));
+        spec
+    };
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, apply(built("web", "aa")));
+    create_volume(&mut cluster);
+    change(&mut cluster, apply(built("web", "bb")));
+    change(&mut cluster, revise(Some(0)));
+    let outcome = cluster.request(Request::apply([built("web", "aa"), built("worker", "bb")]));
+    assert!(matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains("--build")), "{outcome:?}");
+    cluster.accept(Request::apply([built("web", "cc"), built("worker", "cc")]));
 }

@@ -7,7 +7,7 @@ use bellows_core::rules::Rules;
 use bellows_core::task::{Task, TaskResult};
 use bellows_core::view::settled::Settled;
 use bellows_types::app::mounts::{OnNewImage, TmpfsMount, VolumeMount};
-use bellows_types::app::{AppKind, AppSpec, Scale, ScalingPolicy};
+use bellows_types::app::{AppKind, AppSpec, Constraint, ConstraintOperator, Scale, ScalingPolicy};
 use bellows_types::feature_level::LATEST;
 use bellows_types::volume::{HeldVolume, StoppedFolder, VolumeFileState};
 use bellows_types::{Bytes, Millis, NodeId};
@@ -20,7 +20,7 @@ const A_WHILE: Millis = Millis(20_000);
 fn before_the_upgrade() -> TestCluster {
     let mut cluster = TestCluster::with_rules(Config::default(), Rules::default());
     for name in ["n1", "n2"] {
-        cluster.join(name, resources(4_000, 4_096), Default::default());
+        cluster.join(name, resources(4_000, 4_096), [("name".to_owned(), name.to_owned())].into());
     }
     cluster.run(A_WHILE);
     cluster
@@ -531,12 +531,19 @@ fn a_stored_app_that_only_a_command_has_enlarged_gets_its_volume_when_it_has_one
         deploy(&mut cluster, scale("wiki", 3));
         assert_eq!(cluster.running(cluster.app("wiki")).len(), 3);
 
+        let oldest = cluster.running(cluster.app("wiki")).into_iter().min().expect("three run");
+        let busy = cluster.core.view().node_name(cluster.core.view().locate(oldest).expect("it runs").1);
+        let mut neighbour = app("neighbour", 3).with_resources(resources(1_000, 200));
+        let (label, operator) = ("name".to_owned(), ConstraintOperator::In);
+        neighbour.constraints.push(Constraint { label, operator, values: vec![busy] });
+        deploy(&mut cluster, apply(neighbour));
         cluster.accept(scale("wiki", 1));
         complete(&mut cluster, "wiki");
         assert_eq!(volumes(&cluster, "wiki"), [""; 0], "it is not known yet which replica stays");
         assert_ne!(cluster.core.view().settled(cluster.app("wiki"), cluster.generation("wiki")), Settled::Yes);
         complete(&mut cluster, "wiki");
-        let home = cluster.core.view().locate(cluster.running(cluster.app("wiki"))[0]).expect("it runs").1;
+        assert_eq!(cluster.running(cluster.app("wiki")), [oldest]);
+        let home = cluster.core.view().locate(oldest).expect("it runs").1;
         deploy(&mut cluster, revise("wiki", None));
         assert!(matches!(create_volume(&mut cluster), (node, Some(_)) if node == home));
     }

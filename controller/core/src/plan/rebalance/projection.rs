@@ -274,7 +274,7 @@ fn budget(view: &ClusterView<'_>, app: AppId, scope: RebalanceScope) -> u32 {
     let (Some(declared), Some(status)) = (view.model.apps.get(&app), view.state.apps.get(&app)) else { return 0 };
     let (counts, wanted) = (status.counts, view.wanted(app));
     let is_released = declared.is_on_trial() || counts.outdated as usize > status.moves.running.len();
-    if keeps_data_on_node(declared)
+    if keeps_data_on_node(view, declared)
         || view.is_single_server(declared)
         || declared.run.is_some()
         || has_jobs(status)
@@ -301,12 +301,13 @@ fn has_jobs(status: &AppStatus) -> bool {
 }
 
 /// Returns whether a move would leave its data behind.
-fn keeps_data_on_node(declared: &App) -> bool {
+fn keeps_data_on_node(view: &ClusterView<'_>, declared: &App) -> bool {
     let spec = &declared.serving().spec;
     // Under Docker, a service neither loses its files nor runs twice without a change.
     declared.has_volumes()
         || spec.template.main.mounts.has_writable_host_folder()
         || spec.template.like_docker.is_some()
+        || view.folder_awaiting_volume(declared.id).is_some()
 }
 
 /// Returns whether a replica is idle, or will be soon after it has been parked. Under load, a server is idle only then.
