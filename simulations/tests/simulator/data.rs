@@ -91,4 +91,9 @@ fn seeds_that_once_failed() {
         let report = run(seed..seed + 1, InjectedBug::None);
         assert!(report.holds(), "{report}");
     }
+    for seed in [84, 104] {
+        let options = ChaosOptions { workload: SimulatedWorkload::Files, ..ChaosOptions::default() };
+        let report = chaos::run(seed..seed + 1, &options);
+        assert!(report.holds(), "{report}");
+    }
 }

@@ -214,6 +214,7 @@ fn complete(
     super::migrate::keep_layer(spec, ctx.view.model.app_named(spec));
     super::upgrade::check_fields(ctx.view.model, spec)?;
     let mut notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
+    notices.extend(RequestedSecrets::kept_versions(&ctx.view, spec));
     notices.extend(projects::check_layer(ctx.view.model, spec)?);
     notices.extend(projects::keep_layer_size(ctx.view.model, spec));
     *spec = with_defaults(&ctx.view, std::mem::take(spec), app.default_memory);

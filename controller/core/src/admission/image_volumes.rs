@@ -131,7 +131,7 @@ pub(super) fn mark_declared(spec: &mut AppSpec) {
 }
 
 /// Returns whether Bellows has added the volume for a `VOLUME`, and the app's file does not declare it.
-pub(super) fn is_added(spec: &AppSpec, mount: &VolumeMount) -> bool {
+pub(crate) fn is_added(spec: &AppSpec, mount: &VolumeMount) -> bool {
     let is_labelled = spec.labels.contains_key(&shortened(format!("{DECLARED_LABEL}{}", mount.name)));
     let is_of_compose = spec.template.project.is_some() && !is_labelled;
     is_for_image(spec, mount) && (mount.on_new_image == OnNewImage::Stop || is_of_compose)

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_types::app::mounts::SecretMount;
 use bellows_types::{AppId, AppSpec};
 
 use super::{certificates, secrets, upgrade};
@@ -59,6 +60,18 @@ impl RequestedSecrets {
             self.new.push(NewSecret { key, version, value });
         }
         Ok(())
+    }
+
+    /// Returns a notice for each secret of which the app keeps an earlier version than the newest.
+    pub fn kept_versions(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
+        let notice = |(mount, version): (&SecretMount, u32)| {
+            let newest = view.model.newest_secret(&object_key(&spec.tenant, &mount.name))?.version;
+            let name = with_tenant_flag(&spec.tenant, &mount.name);
+            (version < newest).then(|| {
+                format!("it keeps version {version} of secret {}, as after a rollback; `bellows secret set {name}` replaces it", mount.name)
+            })
+        };
+        spec.secrets().filter_map(notice).collect()
     }
 
     /// Sets the version of each secret that the app mounts.

@@ -1,6 +1,7 @@
 //! Settles the number of replicas of an applied app, and refuses one that its placement rules cannot meet.
 
 use bellows_types::app::Scale;
+use bellows_types::app::mounts::VolumeMount;
 use bellows_types::{AppSpec, Generation};
 
 use crate::context::ClusterView;
@@ -19,6 +20,14 @@ pub(super) fn keep_scaled(view: &ClusterView<'_>, spec: &mut AppSpec) -> Result<
             "spec.replicas: without it, the {replicas} replicas of `bellows scale` stay, but {refusal}"
         ))
     })?;
+    let before = view.model.app_named(spec).map_or(&[][..], |app| app.current.spec.volumes());
+    let is_new = |volume: &&VolumeMount| !volume.read_only && before.iter().all(|old| old.name != volume.name);
+    if let Some(volume) = spec.volumes().iter().find(is_new).filter(|_| replicas > 1) {
+        return Err(Refusal::BadSpec(format!(
+            "spec.replicas: without it, the {replicas} replicas of `bellows scale` stay, and all would write to the new volume {}; set `replicas`",
+            volume.name
+        )));
+    }
     spec.scale = Scale::Fixed { replicas };
     Ok(())
 }

@@ -1,16 +1,16 @@
 //! A rollback undoes a release and keeps the data: the earlier revision mounts the volumes that have it now.
 
 use bellows_types::AppSpec;
-use bellows_types::app::mounts::{Mounts, OnConflict, VolumeMount, is_within};
+use bellows_types::app::mounts::{Mounts, OnConflict, VolumeMount};
 
 use super::folder_volumes::is_for_folder;
 use super::image_volumes::{complete, is_for_image, names_of_stored, undeclared};
 use super::migrate::{may_have_one, was_built_in};
 use super::projects::keep_shared;
 use crate::context::ClusterView;
-use crate::model::App;
 use crate::model::command::{KeptFiles, Refusal};
 use crate::model::volumes::{mounts_volume, volume_keys};
+use crate::model::{App, Revision};
 
 /// Completes `spec`, a kept revision whose image has these `VOLUME`s. Returns the new volumes that get a replica's files.
 pub(super) fn keep_present(
@@ -21,8 +21,9 @@ pub(super) fn keep_present(
 ) -> Result<Option<KeptFiles>, Refusal> {
     let current = &app.current.spec;
     for mount in current.volumes() {
-        let is_missed = replaces_copy(current, mount, spec) || is_split_off(current, mount, spec);
+        let is_missed = replaces_copy(current, mount, spec) || was_added_since(app, mount, spec);
         if let Some(kept) = is_missed.then(|| mount.clone()).or_else(|| in_place_of_left_volume(current, mount, spec)) {
+            spec.disposable.retain(|path| *path != kept.path);
             spec.add_volume(VolumeMount { on_conflict: OnConflict::Stop, ..kept }, current.volume_size(&mount.name));
             spec.release.recreates |= current.release.recreates;
         }
@@ -61,13 +62,16 @@ fn replaces_copy(current: &AppSpec, mount: &VolumeMount, spec: &AppSpec) -> bool
     follows && has_copy && can_add(mount, spec)
 }
 
-/// Returns whether the earlier revision has the volume's path within another volume, from which its data has moved.
-fn is_split_off(current: &AppSpec, mount: &VolumeMount, spec: &AppSpec) -> bool {
-    let mounts = &spec.template.main.mounts;
-    let has_data = !mount.read_only && !current.template.main.mounts.has_source(mount);
-    let is_around = |outer: &VolumeMount| !outer.read_only && is_within(&mount.path, &outer.path);
-    let is_unmounted = mounts.paths().iter().all(|(_, path)| *path != mount.path);
-    has_data && is_unmounted && mounts.volumes.iter().any(is_around) && can_add(mount, spec)
+/// Returns whether the volume has got data at a path where the earlier revision mounts nothing.
+///
+/// A volume that only a failed revision has had may be the cause of that failure.
+fn was_added_since(app: &App, mount: &VolumeMount, spec: &AppSpec) -> bool {
+    let has_used_it = |old: &&Revision| old.proven && old.spec.volumes().iter().any(|one| one.name == mount.name);
+    let has_data = !mount.read_only
+        && !app.current.spec.template.main.mounts.has_source(mount)
+        && app.history().iter().any(has_used_it);
+    let is_unmounted = spec.template.main.mounts.paths().iter().all(|(_, path)| *path != mount.path);
+    has_data && is_unmounted && spec.job().is_none() && can_add(mount, spec)
 }
 
 fn can_add(mount: &VolumeMount, spec: &AppSpec) -> bool {

@@ -17,9 +17,11 @@ use crate::model::{App, Revision, callers};
 /// Returns the revision with this number. 0 means the newest other one, and one that has worked if there is any.
 pub(super) fn target(app: &App, number: u32) -> Result<&Revision, Refusal> {
     let mut history = app.history().into_iter();
-    // The revision before a restart has the same release.
+    // The revision before a restart or another number of replicas has the same release, because a rollback keeps that number.
     let restarts = app.current.spec.template.restarts;
-    let is_same = |old: &Revision| old.spec.clone().with_template(|one| one.restarts = restarts) == *app.current.spec;
+    let as_restored = |spec: &AppSpec| app.with_wanted(spec.clone()).with_template(|one| one.restarts = restarts);
+    let current = as_restored(&app.current.spec);
+    let is_same = |old: &Revision| as_restored(&old.spec) == current;
     let found = match number {
         0 => history.filter(|old| old.spec != app.current.spec).min_by_key(|old| (is_same(old), !old.proven)),
         _ => history.find(|old| old.number.0 == number),

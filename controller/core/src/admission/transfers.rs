@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellows_types::app::Scale;
 use bellows_types::volume::{HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, Bytes, Millis, NodeId, Resources, Timestamp};
 
@@ -12,6 +13,7 @@ use crate::context::ClusterView;
 use crate::model::command::{Change, NodeState, OperationStart, Refusal};
 use crate::model::operations::{Transfer, TransferSource, Work};
 use crate::model::volumes::{VolumeRecord, key_in_command, restore_command};
+use crate::model::{App, split_key, with_tenant_flag};
 use crate::orphans::OrphanKind;
 use crate::state::replica::OwnershipStatus;
 
@@ -52,6 +54,39 @@ pub fn plan_move(view: &ClusterView<'_>, key: &str, node: Option<NodeId>) -> Res
     Ok(Some(transfer(view, TransferSource::Nodes, to, moved.into_iter().map(next).collect())))
 }
 
+/// Refuses to restore one of several volumes of an app that runs or can wake. It would start with data from two moments.
+fn require_stopped_writers(view: &ClusterView<'_>, key: &str) -> Result<(), Refusal> {
+    // No app runs while the node does not answer, or lacks the data.
+    let is_reachable = view.model.volumes.get(key).is_some_and(|record| view.is_connected(record.node));
+    if !is_reachable || view.recorded_file(key).is_none() {
+        return Ok(());
+    }
+    let may_run = |app: &&App| {
+        let most = view.bounds(app).map_or(view.wanted(app.id), |bounds| bounds.max);
+        app.run.is_none() && !app.runs.stays_stopped() && most > 0
+    };
+    for spec in view.volume_users(key).filter(may_run).map(|app| &app.current.spec) {
+        let written = spec.volumes().iter().filter(|mount| !mount.read_only).map(|mount| &*mount.name);
+        let (own, others): (Vec<_>, Vec<_>) = written.partition(|name| *name == split_key(key).1);
+        if own.is_empty() || others.is_empty() {
+            continue;
+        }
+        let name = with_tenant_flag(&spec.tenant, &spec.name);
+        let stop = match (&spec.template.project, &spec.scale) {
+            (Some(project), _) => format!("bellows project stop {}", with_tenant_flag(&spec.tenant, project)),
+            (None, Scale::Auto(_)) => format!("bellows scale {name} 0 --for 1h"),
+            (None, Scale::Fixed { .. }) => format!("bellows scale {name} 0"),
+        };
+        return Err(Refusal::Conflict(format!(
+            "app {} also writes to {}, and would start with data from two moments; run `{stop}`, restore the volumes \
+             that belong together, and start it again",
+            spec.name,
+            others.join(" and ")
+        )));
+    }
+    Ok(())
+}
+
 /// A restore stays on the node of the app's volumes, unless that is gone.
 pub(super) fn plan_restore(
     view: &ClusterView<'_>,
@@ -59,8 +94,12 @@ pub(super) fn plan_restore(
     node: Option<NodeId>,
     size: Bytes,
     upload: u64,
+    is_backup: bool,
 ) -> Result<OperationStart, Refusal> {
     check_replaceable(view, key)?;
+    if is_backup {
+        require_stopped_writers(view, key)?;
+    }
     let own = view.model.volumes.get(key).copied().unwrap_or_default();
     let size = size.max(own.size);
     let refuse = |problem| Refusal::Conflict(format!("volume {key} cannot be restored: {problem}"));

@@ -194,7 +194,9 @@ impl<'a> Checker<'a> {
             || has_evicted
             || wanted == 0
             || replicas.iter().filter(sacrificed).all(|one| was_unready(one) || !is_new(one));
-        self.require(count == 0 || count == 1 && is_harmless, 19, || {
+        // A revision with a volume for one writer has stopped all old replicas before it was deferred. That is no trial.
+        let is_few = count == 1 || declared.has_no_trial();
+        self.require(count == 0 || is_few && is_harmless, 19, || {
             format!("{id} retires {count} good replicas for revision {}, {serving} are left", declared.current.number)
         });
         let trials = replicas.iter().filter(|one| one.role == ReplicaRole::Trial && one.retirement.is_none());

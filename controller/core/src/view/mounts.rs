@@ -1,10 +1,12 @@
 //! The state of volumes, and which secrets a node may read.
 
+use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, VolumeMount};
 use bellows_types::volume::VolumeUsage;
 use bellows_types::{AppId, Bytes, NodeId, Reason, VolumeGeneration, VolumeId};
 
 use super::View;
 use super::explain::Answer;
+use crate::admission::image_volumes::is_added;
 use crate::model::volumes::{VolumeRecord, volume_keys};
 use crate::model::{App, Revision, split_key};
 use crate::plan::layer_moves;
@@ -87,7 +89,14 @@ impl View<'_> {
             let record = self.model().volumes.get(key).filter(|record| !cluster.may_write_files_of(key, record));
             record.is_some_and(|record| record.size < cluster.wanted_size(key))
         };
-        let key = volume_keys(&app.current.spec).find(is_small)?;
+        // A volume that the upgrade has added starts smaller on a small disk. No file asks for its default size.
+        let spec = &app.current.spec;
+        let is_declared = |mount: &VolumeMount| {
+            !is_added(spec, mount) || spec.volume_size(&mount.name) != Bytes(DEFAULT_VOLUME_BYTES)
+        };
+        let is_missing = |key: &String| self.model().volumes.get(key).is_some_and(|record| !record.is_created());
+        let mut mounts = volume_keys(spec).zip(spec.volumes());
+        let (key, _) = mounts.find(|(key, mount)| is_small(key) && (is_declared(mount) || is_missing(key)))?;
         Some(cluster.volume_problem(&key).unwrap_or_else(|| format!("volume {key} does not have its size yet")))
     }
 

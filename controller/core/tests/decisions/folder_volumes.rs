@@ -4,14 +4,14 @@ use bellows_core::input::{AppRequest, Request};
 use bellows_core::model::command::Outcome;
 use bellows_types::app::files::{DeclaredContent, DeclaredEntry};
 use bellows_types::app::mounts::{FileMount, OnConflict, OnNewImage, VolumeMount};
-use bellows_types::app::{Port, Protocol};
+use bellows_types::app::{Port, Protocol, Scale, ScalingPolicy};
 use bellows_types::feature_level::LATEST;
-use bellows_types::{AppSpec, Bytes};
+use bellows_types::{AppSpec, Bytes, Millis};
 
 use crate::image_volumes::create_volume;
 use crate::rollbacks::{at_level, change, current, revise};
 use crate::support::TestCluster;
-use crate::support::app::{app, apply, resources};
+use crate::support::app::{app, apply, elastic, resources};
 
 /// The mode of the folder stands for its files.
 fn with_copy(mode: u32) -> AppSpec {
@@ -164,23 +164,63 @@ fn a_rollback_changes_only_the_folder_of_an_app_that_shares_it() {
 }
 
 #[test]
-fn a_rollback_keeps_a_volume_that_was_split_off_another() {
+fn a_rollback_keeps_the_volumes_that_were_added_since() {
     let mut cluster = at_level(LATEST);
-    let with_volumes = |name: &str, paths: &[&str]| {
-        let mut spec = app(name, 1);
-        for path in paths {
-            let mount =
-                VolumeMount { name: path[1..].replace('/', "-"), path: (*path).to_owned(), ..Default::default() };
-            spec.add_volume(mount, Bytes(1 << 30));
-        }
-        spec
-    };
+    change(&mut cluster, apply(AppSpec { disposable: vec!["/html".to_owned()], ..app("web", 1) }));
     for paths in [&["/html"][..], &["/html", "/html/uploads"]] {
-        change(&mut cluster, apply(with_volumes("web", paths)));
+        change(&mut cluster, apply(with_volumes(app("web", 1), paths)));
         create_volume(&mut cluster);
     }
     change(&mut cluster, revise(Some(1)));
-    assert_eq!(current(&cluster, "web").volumes().len(), 2);
+    assert_eq!((current(&cluster, "web").volumes().len(), current(&cluster, "web").disposable.len()), (2, 0));
+}
+
+fn with_volumes(mut spec: AppSpec, paths: &[&str]) -> AppSpec {
+    for path in paths {
+        let mount = VolumeMount { name: path[1..].replace('/', "-"), path: (*path).to_owned(), ..Default::default() };
+        spec.add_volume(mount, Bytes(1 << 30));
+    }
+    spec
+}
+
+#[test]
+fn one_of_two_volumes_is_not_restored_while_their_app_can_wake() {
+    let mut cluster = at_level(LATEST);
+    let policy = Scale::Auto(elastic(0, 1, Millis(1_000), vec![ScalingPolicy::Concurrency { target: 1 }]));
+    let mut spec = app("web", 1);
+    for paths in [&["/rows"][..], &["/rows", "/journal"]] {
+        spec = with_volumes(AppSpec { scale: policy.clone(), ..app("web", 1) }, paths);
+        change(&mut cluster, apply(spec.clone()));
+        create_volume(&mut cluster);
+    }
+    let restore = || Request::RestoreVolume {
+        key: "default/rows".to_owned(),
+        node: None,
+        size: Bytes(1 << 30),
+        upload: 1,
+        is_backup: true,
+    };
+    let outcome = cluster.request(restore());
+    assert!(matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains("0 --for 1h")), "{outcome:?}");
+    change(&mut cluster, apply(AppSpec { scale: Scale::Fixed { replicas: 0 }, ..spec }));
+    cluster.accept(restore());
+}
+
+#[test]
+fn the_replicas_of_a_scale_command_get_no_new_volume_unless_the_file_counts_them() {
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, apply(app("web", 1)));
+    change(&mut cluster, crate::support::app::scale("web", 3));
+    let mut request = apply(with_volumes(app("web", 1), &["/rows"]));
+    if let Request::Apply { apps, .. } = &mut request {
+        apps[0].default_replicas = true;
+        apps[0].spec.template.main.mounts.volumes[0].shared = true;
+    }
+    let outcome = cluster.request(request);
+    assert!(
+        matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains("new volume rows")),
+        "{outcome:?}"
+    );
 }
 
 #[test]

@@ -189,3 +189,15 @@ fn a_rollback_from_a_policy_keeps_the_number_of_replicas() {
     }
     assert_eq!(cluster.running(cluster.app("web")).len(), 5);
 }
+
+#[test]
+fn a_rollback_returns_to_the_previous_build_although_the_number_of_replicas_has_changed_since() {
+    let mut cluster = at_level(LATEST);
+    let larger = AppSpec { scale: Scale::Fixed { replicas: 2 }, ..built("bb") };
+    for request in
+        [apply(built("aa")), apply(built("bb")), apply(larger), scale("web", 3), revise(None), revise(Some(0))]
+    {
+        change(&mut cluster, request);
+    }
+    assert_eq!(*current(&cluster, "web"), AppSpec { scale: Scale::Fixed { replicas: 3 }, ..built("aa") });
+}

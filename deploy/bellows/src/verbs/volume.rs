@@ -157,7 +157,6 @@ pub async fn run(command: VolumeCommand, globals: &Globals) -> Result<(), Failur
         }
         VolumeCommand::Restore { name, file, from, passphrase_stdin, node } => {
             let source = VolumeSource::open(&file)?;
-            volume_backup::require_stopped_app(connection, &name, globals).await?;
             let passphrase = source.is_sealed().then(|| password::read("passphrase", passphrase_stdin)).transpose()?;
             source.restore(connection, target(name, node), passphrase, from.as_deref()).await?
         }

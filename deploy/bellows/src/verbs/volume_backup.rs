@@ -3,8 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use bellows_proto::operator::{ListAppsRequest, ObjectRequest, VolumeList, VolumeTarget};
-use bellows_proto::types::app_spec::Scale;
+use bellows_proto::operator::{ObjectRequest, VolumeList, VolumeTarget};
 use tokio::sync::oneshot;
 
 use super::volume::{key_of, list, upload};
@@ -29,39 +28,6 @@ pub(super) async fn save(
     let request = ObjectRequest { tenant: globals.tenant.clone(), name: name.to_owned() };
     let chunks = connection.call(async |client| client.backup_volume(request.clone()).await).await?;
     target.save(chunks, None, globals).await
-}
-
-/// Refuses to restore one of several volumes of a running app. It would start with data from two moments.
-pub(super) async fn require_stopped_app(
-    connection: &mut Connection,
-    name: &str,
-    globals: &Globals,
-) -> Result<(), Failure> {
-    let listed = list(connection, &globals.tenant).await?.volumes;
-    // No app runs while the node does not answer.
-    let Some(volume) = listed.iter().find(|volume| volume.name == name && volume.used_bytes.is_some()) else {
-        return Ok(());
-    };
-    let request = ListAppsRequest { tenant: volume.tenant.clone(), app: String::new() };
-    let apps = connection.call(async |client| client.list_apps(request.clone()).await).await?.apps;
-    for spec in apps.iter().filter(|app| app.wanted > 0).filter_map(|app| app.spec.as_ref()) {
-        let written = spec.mounts.iter().flat_map(|mounts| &mounts.volumes).filter(|mount| !mount.read_only);
-        let (own, others): (Vec<_>, Vec<_>) = written.map(|mount| &*mount.name).partition(|one| *one == name);
-        if own.is_empty() || others.is_empty() {
-            continue;
-        }
-        let stop = match &spec.scale {
-            _ if !spec.project.is_empty() => format!("project stop {}", spec.project),
-            Some(Scale::Elastic(_)) => format!("scale {} 0 --for 1h", spec.name),
-            _ => format!("scale {} 0", spec.name),
-        };
-        let (app, others) = (&spec.name, others.join(" and "));
-        return Err(Failure::failed(format!(
-            "app {app} also writes to {others}, and would start with data from two moments; nothing was changed"
-        ))
-        .hint(format!("run `bellows {stop}`, restore the volumes that belong together, and start it again")));
-    }
-    Ok(())
 }
 
 /// The backup of one volume, before its seal and its label are checked.
