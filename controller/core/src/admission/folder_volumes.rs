@@ -68,10 +68,11 @@ pub(super) fn written_in_layer(
             return Err(Refusal::Conflict(format!(
                 "the new volume {name} would hide what the service has written to {path}.\n  \
                  if it writes nothing there that it needs: add `:ro` to the mount\n  \
-                 to take the files along: let the service run but stop writing there, run `bellows volume fill {} {}:{path}{node}`, \
-                 and apply the file",
+                 to take the files along: let the service run but stop writing there, run `bellows volume fill {} {}:{path}{node} --size {}Mi`, \
+                 and apply the file. First copy what the other services have written there into this one, with `bellows cp`",
                 key_in_command(&key),
                 spec.name,
+                spec.volume_size(name).0.div_ceil(1 << 20),
             )));
         }
         if is_stranded && node.is_none() && app.runs.is_stopped {
@@ -156,7 +157,7 @@ fn merged_folder(spec: &AppSpec, old: &VolumeMount) -> Option<String> {
         "what the service has written to {path} is in volume {name}, and volume {} lacks it.\n  \
          to keep it where it is: go on mounting that folder too\n  \
          to take it along: run `bellows cp {}:{path} FOLDER` for a copy, apply the project once with `:ro` on that mount, \
-         apply it without the mount, and copy the files back",
+         apply it without the mount, copy the files back, and give them their owner again with `bellows exec`",
         outer.name, spec.name,
     ))
 }

@@ -179,12 +179,13 @@ pub(super) fn describe_hiding(
         "volume {} keeps the files of {path} already, and the new volume {name} would hide them.\n  \
          to keep them where they are: remove the new mount\n  \
          to move them: make the app stop writing there, such as with its maintenance mode, run `bellows volume fill {} \
-         {}:{path}{}`, and apply the file\n  \
+         {}:{path}{} --size {}Mi`, and apply the file\n  \
          to start empty: run that command with an empty folder",
         earlier.name,
         key_in_command(key),
         spec.name,
         node_flag(model, spec, earlier),
+        spec.volume_size(name).0.div_ceil(1 << 20),
     )
 }
 

@@ -1,7 +1,7 @@
 //! A rollback undoes a release and keeps the data: the earlier revision mounts the volumes that have it now.
 
 use bellows_types::AppSpec;
-use bellows_types::app::mounts::{Mounts, OnConflict, VolumeMount};
+use bellows_types::app::mounts::{Mounts, OnConflict, OnNewImage, VolumeMount, is_within};
 
 use super::folder_volumes::is_for_folder;
 use super::image_volumes::{complete, is_for_image, names_of_stored, undeclared};
@@ -38,10 +38,14 @@ pub(super) fn keep_present(
     Ok(kept)
 }
 
-/// Removes the volume of a folder that was renamed since, or has become a named volume. Returns the mount that replaces it.
+/// Removes the volume of a folder or a `VOLUME` whose data has moved to another volume. Returns the mount that replaces it.
+///
+/// `apply` allows that move only into a volume that was prepared for it. Another declared volume may be a mistake.
 fn in_place_of_left_volume(current: &AppSpec, mount: &VolumeMount, spec: &mut AppSpec) -> Option<VolumeMount> {
     let is_left = |old: &VolumeMount| {
-        old.path == mount.path && is_for_folder(spec, old) && current.volumes().iter().all(|one| one.name != old.name)
+        old.path == mount.path
+            && (is_for_folder(spec, old) || is_for_image(spec, old))
+            && current.volumes().iter().all(|one| one.name != old.name)
     };
     let is_new = !mount.read_only && spec.volumes().iter().all(|old| old.name != mount.name);
     let index = spec.volumes().iter().position(is_left).filter(|_| is_new)?;
@@ -54,22 +58,24 @@ fn in_place_of_left_volume(current: &AppSpec, mount: &VolumeMount, spec: &mut Ap
     Some(VolumeMount { on_new_image: if follows { old.on_new_image } else { mount.on_new_image }, ..mount.clone() })
 }
 
-/// Returns whether the earlier revision has only a copy of the volume's folder.
+/// Returns whether the earlier revision has only a copy of the volume's folder, as a mount or in its image.
 fn replaces_copy(current: &AppSpec, mount: &VolumeMount, spec: &AppSpec) -> bool {
     let follows = is_for_folder(current, mount) && current.template.main.mounts.has_source(mount);
     let has_copy = spec.template.main.mounts.files.iter().any(|file| file.path == mount.path && file.entries.is_some())
-        || was_built_in(spec, current, &mount.path);
+        || was_built_in(spec, current, &mount.path)
+        || mount.on_new_image == OnNewImage::Update;
     follows && has_copy && can_add(mount, spec)
 }
 
 /// Returns whether the volume has got data at a path where the earlier revision mounts nothing.
 ///
-/// A volume that only a failed revision has had may be the cause of that failure.
+/// A volume that only a failed revision has had may be the cause of that failure, unless it was filled from the one around it.
 fn was_added_since(app: &App, mount: &VolumeMount, spec: &AppSpec) -> bool {
     let has_used_it = |old: &&Revision| old.proven && old.spec.volumes().iter().any(|one| one.name == mount.name);
+    let is_around = |outer: &VolumeMount| !outer.read_only && is_within(&mount.path, &outer.path);
     let has_data = !mount.read_only
         && !app.current.spec.template.main.mounts.has_source(mount)
-        && app.history().iter().any(has_used_it);
+        && (spec.volumes().iter().any(is_around) || app.history().iter().any(has_used_it));
     let is_unmounted = spec.template.main.mounts.paths().iter().all(|(_, path)| *path != mount.path);
     has_data && is_unmounted && spec.job().is_none() && can_add(mount, spec)
 }

@@ -175,6 +175,40 @@ fn a_rollback_keeps_the_volumes_that_were_added_since() {
     assert_eq!((current(&cluster, "web").volumes().len(), current(&cluster, "web").disposable.len()), (2, 0));
 }
 
+#[test]
+fn a_rollback_keeps_the_prepared_volume_of_a_build_context_or_of_a_volume_of_the_image() {
+    for (earlier, on_new_image) in [(None, OnNewImage::Update), (Some("web--app"), OnNewImage::Keep)] {
+        let mounting = |app_name: &str, volume: Option<&str>, on_new_image| {
+            let mut spec = app(app_name, 1).with_template(|template| template.project = Some("shop".to_owned()));
+            let mount = |name: &str| VolumeMount {
+                name: name.to_owned(),
+                path: "/app".to_owned(),
+                on_new_image,
+                ..Default::default()
+            };
+            volume.into_iter().for_each(|name| spec.add_volume(mount(name), Bytes(1 << 30)));
+            apply(spec)
+        };
+        let mut cluster = at_level(LATEST);
+        // Another app stands for the `volume fill` that creates the new volume.
+        change(&mut cluster, mounting("filler", Some("shop-dir"), OnNewImage::Keep));
+        create_volume(&mut cluster);
+        change(
+            &mut cluster,
+            Request::Remove { tenant: "default".to_owned(), name: "filler".to_owned(), expected: None },
+        );
+        change(&mut cluster, mounting("web", earlier, OnNewImage::Keep));
+        if earlier.is_some() {
+            create_volume(&mut cluster);
+        }
+
+        change(&mut cluster, mounting("web", Some("shop-dir"), on_new_image));
+        change(&mut cluster, revise(Some(1)));
+        let names: Vec<_> = current(&cluster, "web").volumes().iter().map(|mount| &*mount.name).collect();
+        assert_eq!(names, ["shop-dir"], "{earlier:?}");
+    }
+}
+
 fn with_volumes(mut spec: AppSpec, paths: &[&str]) -> AppSpec {
     for path in paths {
         let mount = VolumeMount { name: path[1..].replace('/', "-"), path: (*path).to_owned(), ..Default::default() };

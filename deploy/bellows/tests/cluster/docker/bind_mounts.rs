@@ -193,7 +193,7 @@ fn no_change_of_the_mounts_hides_what_a_service_has_written() {
     assert!(refusal(&format!("{whole}, scale: 2")).contains("Keep one replica"));
     let advice = refusal(split);
     let fill = advice.split('`').find_map(|part| part.strip_prefix("bellows ")).expect("it names a command");
-    project.must(&format!("{fill} --size 16Mi"));
+    project.must(fill);
     project.must("apply -f . --wait");
     assert_eq!(shell(cli, "shop-web", "busybox cat /app/sub/*"), "source-upload");
     assert!(refusal(whole).contains("go on mounting that folder"));
