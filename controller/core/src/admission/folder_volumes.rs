@@ -9,7 +9,7 @@ use bellows_types::app::mounts::{FileMount, Mounts, OnConflict, OnNewImage, Volu
 use bellows_types::app::names::{dashed, is_volume_of_folder, shortened};
 use bellows_types::image_name::BUILT_PREFIX;
 
-use super::image_volumes::{describe_hiding, is_for_image, node_flag, node_of_oldest_replica};
+use super::image_volumes::{describe_hiding, fill_command, is_for_image, node_flag, node_of_oldest_replica};
 use super::migrate::was_built_in;
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
@@ -68,11 +68,9 @@ pub(super) fn written_in_layer(
             return Err(Refusal::Conflict(format!(
                 "the new volume {name} would hide what the service has written to {path}.\n  \
                  if it writes nothing there that it needs: add `:ro` to the mount\n  \
-                 to take the files along: let the service run but stop writing there, run `bellows volume fill {} {}:{path}{node} --size {}Mi`, \
+                 to take the files along: let the service run but stop writing there, run `{}`, \
                  and apply the file. First copy what the other services have written there into this one, with `bellows cp`",
-                key_in_command(&key),
-                spec.name,
-                spec.volume_size(name).0.div_ceil(1 << 20),
+                fill_command(spec, &key, mount, &node),
             )));
         }
         if is_stranded && node.is_none() && app.runs.is_stopped {

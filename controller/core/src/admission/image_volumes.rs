@@ -16,9 +16,6 @@ use crate::request::ImageVolumeNames;
 /// Images declare these only to get a fast or writable folder. A volume would cost them their rolling releases.
 const TEMPORARY_FOLDERS: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/var/run"];
 
-/// Marks a volume that a Compose file declares under the name of one that Bellows has added. The volume's name follows.
-const DECLARED_LABEL: &str = "bellows-declared-";
-
 /// Gives a service with at most one replica its volumes, and refuses a larger one that does not declare these folders.
 ///
 /// Returns the new volumes that get the files of a running replica.
@@ -125,14 +122,17 @@ pub(super) fn is_for_image(spec: &AppSpec, mount: &VolumeMount) -> bool {
 /// Records which volumes of a Compose file have the name for a `VOLUME`, because no field tells them from added ones.
 pub(super) fn mark_declared(spec: &mut AppSpec) {
     let declared = spec.volumes().iter().filter(|mount| is_for_image(spec, mount));
-    let labels: Vec<_> =
-        declared.map(|mount| (shortened(format!("{DECLARED_LABEL}{}", mount.name)), "true".to_owned())).collect();
+    let labels: Vec<_> = declared.map(|mount| (declared_label(mount), "true".to_owned())).collect();
     spec.labels.extend(labels);
+}
+
+fn declared_label(mount: &VolumeMount) -> String {
+    shortened(format!("bellows-declared-{}", mount.name))
 }
 
 /// Returns whether Bellows has added the volume for a `VOLUME`, and the app's file does not declare it.
 pub(crate) fn is_added(spec: &AppSpec, mount: &VolumeMount) -> bool {
-    let is_labelled = spec.labels.contains_key(&shortened(format!("{DECLARED_LABEL}{}", mount.name)));
+    let is_labelled = spec.labels.contains_key(&declared_label(mount));
     let is_of_compose = spec.template.project.is_some() && !is_labelled;
     is_for_image(spec, mount) && (mount.on_new_image == OnNewImage::Stop || is_of_compose)
 }
@@ -178,15 +178,17 @@ pub(super) fn describe_hiding(
     format!(
         "volume {} keeps the files of {path} already, and the new volume {name} would hide them.\n  \
          to keep them where they are: remove the new mount\n  \
-         to move them: make the app stop writing there, such as with its maintenance mode, run `bellows volume fill {} \
-         {}:{path}{} --size {}Mi`, and apply the file\n  \
+         to move them: make the app stop writing there, such as with its maintenance mode, run `{}`, and apply the file\n  \
          to start empty: run that command with an empty folder",
         earlier.name,
-        key_in_command(key),
-        spec.name,
-        node_flag(model, spec, earlier),
-        spec.volume_size(name).0.div_ceil(1 << 20),
+        fill_command(spec, key, new, &node_flag(model, spec, earlier)),
     )
+}
+
+/// Returns the command that creates a volume from the files that the app's replica has at its path.
+pub(super) fn fill_command(spec: &AppSpec, key: &str, mount: &VolumeMount, node_flag: &str) -> String {
+    let size_mib = spec.volume_size(&mount.name).0.div_ceil(1 << 20);
+    format!("bellows volume fill {} {}:{}{node_flag} --size {size_mib}Mi", key_in_command(key), spec.name, mount.path)
 }
 
 /// Returns the flag that puts a new volume beside this one, because an app needs all its volumes on one node.

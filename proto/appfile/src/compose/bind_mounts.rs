@@ -111,7 +111,10 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         }
         _ => Ok(false),
     };
-    if let Some(file) = database_files(source).next().filter(|_| is_writable && !is_data(source, target)) {
+    if is_writable
+        && !is_data(source, target)
+        && let Some(file) = database_files(source).next()
+    {
         return mount.refuse(format!(
             "{shown} has the database {}, which a later `apply` could write over the service's; move it out of the \
              folder, and the service keeps its own. To start the service with it, {fill}",
