@@ -29,6 +29,7 @@ struct FileItem {
     mount: FileMount,
     from: String,
     is_binary: bool,
+    is_private: bool,
     /// What `from` names.
     source: Option<FileSource>,
 }
@@ -51,9 +52,9 @@ fn set_files(app: &mut DeclaredApp, items: Vec<FileItem>) {
     let written = items.iter().filter(|item| item.source.is_none());
     let patterns = app.spec.mounts.iter().flat_map(|mounts| &mounts.volumes).flat_map(|volume| &volume.gitignore);
     let mut bytes: usize = written.map(|item| content_bytes(&item.mount)).chain(patterns.map(String::len)).sum();
-    for FileItem { mut mount, source, .. } in items {
+    for FileItem { mut mount, source, is_private, .. } in items {
         if let Some(source) = source {
-            if bytes + content_bytes(&mount) > MAX_BYTES {
+            if is_private || bytes + content_bytes(&mount) > MAX_BYTES {
                 file_sources::leave_to_pack(&mut mount);
             }
             bytes += content_bytes(&mount);
@@ -84,6 +85,9 @@ fn file(volumes: Vec<String>) -> ValueFormat<FileItem> {
     block
         .field("binary", boolean(), |item| &mut item.is_binary)
         .describe("Copies text byte for byte, also byte order marks and line ends [default: false]");
+    block
+        .field("private", boolean(), |item| &mut item.is_private)
+        .describe("Packs a `from` of any size, so that `get` and `diff` do not show it [default: false]");
     block
         .field("mode", mode(), |item| &mut item.mount.mode)
         .default(FILE_MODE)
@@ -133,7 +137,7 @@ fn add_packed_field(block: &mut BlockFormat<FileItem>, name: &'static str, folde
 
 /// Reads the source, and sets the mode that depends on it.
 fn complete(
-    FileItem { mount, from, is_binary, source }: &mut FileItem,
+    FileItem { mount, from, is_binary, is_private, source }: &mut FileItem,
     fills_volume: bool,
     block: &Block<'_>,
     problems: &mut Problems<'_>,
@@ -146,6 +150,9 @@ fn complete(
         mount.mode = declared_mode.unwrap_or(EXECUTABLE_MODE);
     }
     if from.is_empty() {
+        if *is_private {
+            block.reject::<()>(problems, "`private` needs `from`; for a password, use `secrets`");
+        }
         return;
     }
     if problems.is_received {

@@ -12,7 +12,7 @@ use super::mutations::{documents_with_builds, pointers, valid_documents, variant
 use super::{parse, parse_declared, schema, to_app_file};
 
 /// Not printed, because the spec has only the file's content.
-const NOT_PRINTED: [&str; 2] = ["File.binary", "File.from"];
+const NOT_PRINTED: [&str; 3] = ["File.binary", "File.from", "File.private"];
 
 /// Returns documents that together have every field with a value that is printed.
 fn examples() -> Vec<Value> {

@@ -19,10 +19,12 @@ use crate::collections::MAX_ITEMS;
 
 const IN_IMAGE: &str =
     "the built image's files are used, and what a replica writes there is lost when the replica stops";
-const DATA_NAMES: &str = "data db database pgdata storage uploads upload media library backups backup logs acme.json";
+const DATABASE_NAMES: &str = "db database pgdata";
+const DATA_NAMES: &str = "data storage uploads upload media library backups backup logs acme.json";
 const DATA_ENDINGS: &str = "db sqlite sqlite3";
-/// Of PostgreSQL, MySQL, MongoDB, Redis and SQL Server.
-const DATABASE_FILES: &str = "PG_VERSION ibdata1 WiredTiger dump.rdb appendonlydir master.mdf";
+/// Of PostgreSQL, MySQL, MongoDB, Redis, SQL Server, LevelDB and RocksDB, LMDB, Badger and Lucene.
+const DATABASE_FILES: &str =
+    "PG_VERSION ibdata1 WiredTiger dump.rdb appendonlydir master.mdf CURRENT data.mdb KEYREGISTRY write.lock";
 const FILE_ENDINGS: &str =
     "conf cnf cfg config ini json yml yaml toml xml env sh sql py js php rb pem crt key txt html template properties";
 
@@ -99,13 +101,15 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
         return Ok(translation);
     }
     let fill = fill_advice(draft, source, &key);
-    if has_secrets(draft, source) {
-        let obstacle = "contains the project's secrets or .env, which `bellows diff` would show";
+    if paths_within(&draft.project.secret_files, source).next().is_some() {
+        let obstacle = "contains the project's secrets, which would be stored without encryption";
         return mount.refuse(format!("{shown} {obstacle}; mount single files, COPY it in a `build`, or {fill}"));
     }
-    // A database must not be overwritten by a later state of its source. Files that git tracks only seed the data.
+    // The files of a database belong together, so a later state of its source must not add any. Those that git tracks
+    // only seed it.
     let translation = volume_or(VolumeFiles::Copy, BindTranslation::Copy);
-    let is_seed = || match translation {
+    let may_follow = || match translation {
+        BindTranslation::Volume { .. } if !is_for_database(source, target) => Ok(true),
         BindTranslation::Volume { .. } => {
             ignore_files::is_all_tracked(source).or_else(|error| refuse_unreadable(draft, mount, source, &error))
         }
@@ -121,7 +125,7 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
             draft.project.shown(&file)
         ));
     }
-    if is_writable && is_data(source, target) && (has_database(source) || !is_seed()?) {
+    if is_writable && is_data(source, target) && (has_database(source) || !may_follow()?) {
         return mount.refuse(format!(
             "{shown} has data, which a later `apply` could overwrite; add `:ro` for a copy, or {fill}"
         ));
@@ -324,9 +328,16 @@ fn has_ending(path: &Path, endings: &str) -> bool {
 
 /// Goes by names. Data that is missed becomes a read-only copy, or a volume that keeps each file that it replaces.
 fn is_data(source: &Path, target: &str) -> bool {
-    let has_data_name = DATA_NAMES.split(' ').any(|name| Path::new(target).ends_with(name));
+    has_name(target, DATA_NAMES) || is_for_database(source, target)
+}
+
+fn is_for_database(source: &Path, target: &str) -> bool {
     let is_state = source.is_dir() && Path::new(target).parent() == Some(Path::new("/var/lib"));
-    has_data_name || is_state || has_ending(source, DATA_ENDINGS)
+    has_name(target, DATABASE_NAMES) || is_state || has_ending(source, DATA_ENDINGS)
+}
+
+fn has_name(target: &str, names: &str) -> bool {
+    names.split(' ').any(|name| Path::new(target).ends_with(name))
 }
 
 /// Returns the files by which databases are known. Looks three levels deep, and not into folders of packages.
@@ -347,10 +358,4 @@ fn database_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
 
 fn has_database(folder: &Path) -> bool {
     database_files(folder).next().is_some()
-}
-
-fn has_secrets(draft: &AppDraft<'_>, source: &Path) -> bool {
-    let model = draft.project.model;
-    let has_env_file = model.file.folder.starts_with(source) && model.file.folder.join(".env").is_file();
-    has_env_file || paths_within(&draft.project.secret_files, source).next().is_some()
 }

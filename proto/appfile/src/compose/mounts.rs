@@ -136,7 +136,7 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
             } else if is_writable {
                 note(&shown, "is copied and is read-only; add `:ro`, or to write to it, mount a folder that has it");
             }
-            draft.app.push("files", mount.holding(json!({ "path": path, "from": shown })));
+            add_copy(draft, mount, &source, path);
         }
         BindTranslation::NodeFolder => {
             let source = source.display().to_string();
@@ -167,6 +167,16 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
     Ok(None)
 }
 
+fn add_copy(draft: &mut AppDraft<'_>, mount: &Tree, source: &Path, path: &str) {
+    let mut file = mount.holding(json!({ "path": path, "from": draft.project.shown(source) }));
+    // Every viewer of the app could read the passwords in it.
+    let project = &draft.project.model.file.folder;
+    if project.starts_with(source) && project.join(".env").is_file() {
+        file.set_default("private", true);
+    }
+    draft.app.push("files", file);
+}
+
 fn add_volume_files(
     draft: &mut AppDraft<'_>,
     mount: &Tree,
@@ -183,9 +193,7 @@ fn add_volume_files(
     }
     match files {
         VolumeFiles::None => return Ok(()),
-        VolumeFiles::Copy => {
-            draft.app.push("files", mount.holding(json!({ "path": path, "from": draft.project.shown(&source) })));
-        }
+        VolumeFiles::Copy => add_copy(draft, mount, &source, path),
         VolumeFiles::InImage => {
             let text = "gets its files from the built image, so it lacks what .dockerignore lists, and only `apply --build` brings changes; `bellows cp` adds other files";
             draft.findings.note_with(Consequence::Data, mount, &draft.project.shown(&source), text);

@@ -64,15 +64,17 @@ fn writable_folders_belong_to_the_user_that_the_service_becomes_and_a_large_one_
         assert_eq!(shell(cli, "shop-web", script), format!("33\n0\n82\n33\n83\n{size}\n{expected}"));
     }
 
-    // The advice for a data folder that has got a local file keeps what the service has written there.
+    // What the service has written stays beside a local file, and with the advice for a local database.
     assert_eq!(shell(cli, "shop-web", "echo -n live >/www/uploads/photo"), "");
-    project.write("uploads/local", "local");
+    project.write("uploads/local", "local-");
+    project.must("apply -f . --wait");
+    project.write("uploads/dump.rdb", "");
     let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
     assert!(refusal.contains("mount a named volume dir-uploads"), "{refusal}");
     let file = fs::read_to_string(project.path("compose.yaml")).expect("readable");
     project.write("compose.yaml", &file.replace("./uploads", "dir-uploads"));
     project.must("apply -f . --wait");
-    assert_eq!(shell(cli, "shop-web", "busybox cat /www/uploads/*"), "live");
+    assert_eq!(shell(cli, "shop-web", "busybox cat /www/uploads/*"), "local-live");
     project.cluster.end();
 }
 

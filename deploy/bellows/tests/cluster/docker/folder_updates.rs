@@ -306,7 +306,7 @@ fn a_data_folder_takes_seed_files_from_git_and_a_link_replaces_no_folder_with_up
     machine(&["busybox", "mkfs.ext4", "git"]);
     let project = BuildProject::new();
     let cli = &project.cluster.dev.cli;
-    let service = "{image: busybox, init: true, command: sleep 999, volumes: ['./data:/data']}";
+    let service = "{image: busybox, init: true, command: sleep 999, volumes: ['./data:/db']}";
     let volumes = "{dir-data: {x-bellows: {size: 16Mi}}}";
     project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
     project.write("data/media/seed.csv", "a,b");
@@ -319,13 +319,39 @@ fn a_data_folder_takes_seed_files_from_git_and_a_link_replaces_no_folder_with_up
     assert!(text(&untracked.stderr).contains("data has data"), "{untracked:?}");
     git(["add", "data"]);
     project.must("apply -f . --wait");
-    assert_eq!(shell(cli, "shop-web", "echo own >/data/media/photo; busybox cat /data/media/seed.csv"), "a,b");
+    assert_eq!(shell(cli, "shop-web", "echo own >/db/media/photo; busybox cat /db/media/seed.csv"), "a,b");
 
     fs::remove_dir_all(project.path("data/media")).expect("ours");
     project.write("data/store/seed.csv", "a,b");
     std::os::unix::fs::symlink("store", project.path("data/media")).expect("ours");
     git(["add", "data"]);
     assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "media""#));
-    assert_eq!(shell(cli, "shop-web", "busybox cat /data/media/photo"), "own\n");
+    assert_eq!(shell(cli, "shop-web", "busybox cat /db/media/photo"), "own\n");
+    project.cluster.end();
+}
+
+#[test]
+fn the_project_folder_and_one_with_uploads_are_writable_and_no_viewer_sees_the_variables() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    let service = "{image: busybox, init: true, command: sleep 999, volumes: ['.:/app', './uploads:/uploads']}";
+    let volumes = "{dir: {x-bellows: {size: 16Mi}}, dir-uploads: {x-bellows: {size: 16Mi}}}";
+    project.write("shop/compose.yaml", &format!("{{services: {{web: {service}}}, volumes: {volumes}}}"));
+    project.write("shop/.env", "TOKEN=hunter2\n");
+    project.write("shop/uploads/old", "old-");
+    let diff = project.command("diff -f shop").output().expect("it was built");
+    assert!(diff.status.success() && !format!("{diff:?}").contains("hunter2"), "{diff:?}");
+    project.must("apply -f shop --wait");
+    assert_eq!(shell(cli, "shop-web", "echo -n own- >/uploads/own; echo -n cache- >/app/cache"), "");
+
+    project.write("shop/uploads/new", "new-");
+    project.must("apply -f shop --wait");
+    assert_eq!(
+        shell(cli, "shop-web", "busybox cat /uploads/* /app/cache /app/.env"),
+        "new-old-own-cache-TOKEN=hunter2\n"
+    );
+    let stored = cli.run(&["get", "shop-web"]);
+    assert!(stored.status.success() && !text(&stored.stdout).contains("hunter2"), "{stored:?}");
     project.cluster.end();
 }

@@ -14,7 +14,12 @@ fn needs_that_cannot_be_met_are_named() {
             ("volumes: ['/var/run/docker.sock:/var/run/docker.sock']", &["Docker socket"]),
             ("volumes: ['./pg:/var/lib/postgresql/data']", &["pg has data"]),
             ("volumes: ['./a:/a', './a/b:/b']", &["overlap"]),
-            ("volumes: ['.:/code']", &["secrets or .env"]),
+            ("volumes: ['./conf:/var/lib/influxdb']", &["conf has data"]),
+            ("volumes: ['./conf:/data']\n    scale: 2", &["conf has data"]),
+            (
+                "volumes: ['./conf:/code:ro']\n    secrets: [a]\nsecrets: {a: {file: conf/site.conf}}",
+                &["the project's secrets"],
+            ),
             ("build: app\n    volumes: ['./app:/app']\n    scale: 2", &["would be lost"]),
         ],
     );
