@@ -36,7 +36,7 @@ pub enum CopyError {
     Empty,
     #[error("the archive is incomplete or damaged: {0}")]
     Damaged(io::Error),
-    #[error("{0} does not fit: the replica's writable layer is full; increase `resources.scratch` of its app")]
+    #[error("{0} does not fit; increase the `size` of its volume, or outside volumes the app's `resources.scratch`")]
     Full(PathBuf),
     #[error("cannot {what} {path}: {source}")]
     File { what: &'static str, path: PathBuf, source: io::Error },

@@ -280,11 +280,7 @@ fn copied_files_belong_to_the_apps_user_and_count_towards_its_limits() {
     let look = ["busybox", "stat", "-c", "%u %g %a %s", "/here"];
     assert_eq!(run(&runtime, &spec, &look, b"").output, format!("33 44 640 {half}\n"));
     let message = into("/more", &vec![1; half + (1 << 20)]);
-    assert!(
-        message.exit == ContainerExit::Code(1) && message.errors.contains("writable layer is full"),
-        "{}",
-        message.errors
-    );
+    assert!(message.exit == ContainerExit::Code(1) && message.errors.contains("does not fit"), "{}", message.errors);
     let out = finish(runtime.copy(&spec, FileCopy::Out { path: "/here".into() }).expect("somebody is sent in"), b"");
     assert_eq!(out.exit, ContainerExit::Code(0));
     // A copy that is killed leaves nothing.

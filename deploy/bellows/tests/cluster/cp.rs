@@ -87,7 +87,7 @@ fn impossible_copies_are_rejected_and_change_nothing() {
     refused(cli, "app:/www", path(&small), "cannot replace");
     // The writable layer holds 1 MiB: the old file remains, and nothing of the new one.
     inside(cli, "echo old > /large");
-    refused(cli, path(&large), "app:/large", "writable layer is full");
+    refused(cli, path(&large), "app:/large", "does not fit");
     assert_eq!(inside(cli, "cat /large; busybox ls -a / | busybox grep -c bellows-cp || true"), "old\n0\n");
     copied(cli, path(&small), "app:/small");
     assert_eq!(inside(cli, "cat /small"), "small");
