@@ -119,11 +119,6 @@ pub(super) fn kept_folders(writes: &[(PlannedWrite<'_>, Verdict)]) -> BTreeSet<P
     tops.map(Path::to_owned).collect()
 }
 
-/// Returns the SQLite database to which a journal belongs. SQLite would replay it into any other version of that file.
-pub(super) fn database_of(path: &str) -> Option<&str> {
-    ["-wal", "-shm", "-journal"].into_iter().find_map(|ending| path.strip_suffix(ending))
-}
-
 #[cfg(test)]
 mod tests {
     use super::Verdict::{Conflict, Leave, LeaveToContainer, Replace, Write};

@@ -18,13 +18,14 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use bellows_types::app::files::database_of;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Uid, XattrFlags};
 use rustix::io::Errno;
 
 use super::OpenVolume;
 use super::deleted_files::DeletedFiles;
 use super::populate::{PopulateLock, is_empty, open_folder, path_of};
-use super::source_conflicts::{ConflictRule, IgnoredPaths, Verdict, database_of, judge, kept_folders};
+use super::source_conflicts::{ConflictRule, IgnoredPaths, Verdict, judge, kept_folders};
 use super::source_folder::{SourceEntry, SourceFolder, checksum};
 use super::source_manifest::{ABSENT, FOLDER, MANIFEST_PREFIX, Manifest, PlannedWrite, is_manifest};
 use crate::mounted_folder::{self, set_attributes};

@@ -270,6 +270,7 @@ fn release(
     specs.iter().try_for_each(|spec| super::permissions::check_routes(ctx, spec))?;
     relations::check(model, &specs, &removed)?;
     projects::check(view, &specs, &removed)?;
+    super::covered_files::check(view, &specs)?;
     specs
         .iter()
         .try_for_each(|spec| projects::check_room_at_files(view, spec).map_err(|why| why.of_app(spec, apps.len())))?;

@@ -7,14 +7,10 @@ use bellows_types::AppSpec;
 use bellows_types::app::files::is_placeholder;
 use bellows_types::app::mounts::{FileMount, Mounts, OnConflict, OnNewImage, VolumeMount, is_within};
 use bellows_types::app::names::{dashed, is_volume_of_folder, shortened};
-use bellows_types::image_name::BUILT_PREFIX;
 
-use super::image_volumes::{describe_hiding, fill_command, is_for_image, node_flag, node_of_oldest_replica};
-use super::migrate::was_built_in;
-use crate::context::ClusterView;
-use crate::model::command::Refusal;
+use super::image_volumes::{describe_hiding, is_for_image, node_flag};
+use crate::model::Model;
 use crate::model::volumes::{key_in_command, volume_keys};
-use crate::model::{App, Model};
 
 /// Returns why the service cannot go from `before` to `spec`. `wanted` has the volumes that the project goes on using.
 pub(super) fn hidden_files(
@@ -32,56 +28,6 @@ pub(super) fn hidden_files(
             renamed.or_else(|| split_folder(model, spec, old)).or_else(|| merged_folder(spec, old))
         })
     })
-}
-
-/// Returns the folders of the image that become volumes, and in which the service has so far written to its layer.
-///
-/// Refuses a mounted build context that cannot take those files over, because several services have some, or none runs.
-pub(super) fn written_in_layer(
-    view: &ClusterView<'_>,
-    app: &App,
-    running: &AppSpec,
-    spec: &AppSpec,
-) -> Result<Vec<String>, Refusal> {
-    let is_of_image =
-        |mount: &VolumeMount| mount.on_new_image == OnNewImage::Update || was_built_in(running, spec, &mount.path);
-    let is_taken_over = |mount: &VolumeMount| {
-        let source = spec.template.main.mounts.files.iter().find(|file| file.path == mount.path);
-        // Version 0.4 has also left a large part of the build context to the image.
-        let is_of_build =
-            |file: &FileMount| file.packed.is_some() && running.template.main.image.starts_with(BUILT_PREFIX);
-        view.model.group.stores_new_data() && !mount.shared && source.map_or(!mount.no_copy, is_of_build)
-    };
-    let is_written = |(key, mount): &(String, &VolumeMount)| {
-        ((is_of_image(mount) || is_taken_over(mount)) && !mount.read_only && !view.model.volumes.contains_key(key))
-            && (running.layer_spec().is_some() && !running.declares_folder(&mount.path))
-    };
-    let mut paths = Vec::new();
-    for (key, mount @ VolumeMount { name, path, .. }) in volume_keys(spec).zip(spec.volumes()).filter(is_written) {
-        let node = node_of_oldest_replica(view, app)?;
-        let is_stranded = match node {
-            Some(_) => mount.shared,
-            None => view.state.volumes.layers_of(app.id).next().is_some(),
-        };
-        if is_stranded && is_of_image(mount) {
-            let node = node.map(|node| format!(" --node {}", view.node_name(node))).unwrap_or_default();
-            return Err(Refusal::Conflict(format!(
-                "the new volume {name} would hide what the service has written to {path}.\n  \
-                 if it writes nothing there that it needs: add `:ro` to the mount\n  \
-                 to take the files along: let the service run but stop writing there, run `{}`, \
-                 and apply the file. First copy what the other services have written there into this one, with `bellows cp`",
-                fill_command(spec, &key, mount, &node),
-            )));
-        }
-        if is_stranded && node.is_none() && app.runs.is_stopped {
-            return Err(Refusal::Conflict(format!(
-                "the new volume {name} would hide what the stopped service has written to {path}. Run \
-                 `bellows project start`, and apply the file again; the volume then takes those files over"
-            )));
-        }
-        paths.push(path.clone());
-    }
-    Ok(paths)
 }
 
 /// Keeps `on_conflict` from starting a rollout by itself, because one `apply` sets it for all volumes and the next for none.

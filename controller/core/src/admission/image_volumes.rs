@@ -6,6 +6,7 @@ use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, OnNewImage, VolumeMount, 
 use bellows_types::app::names::{dashed, shortened};
 use bellows_types::{AppSpec, Bytes, NodeId, RevisionNumber};
 
+use super::covered_files::covering_volumes;
 use super::upgrade::require_latest;
 use crate::context::ClusterView;
 use crate::model::command::{AppDeclaration, KeptFiles, Refusal};
@@ -181,14 +182,13 @@ pub(super) fn describe_hiding(
          to move them: make the app stop writing there, such as with its maintenance mode, run `{}`, and apply the file\n  \
          to start empty: run that command with an empty folder",
         earlier.name,
-        fill_command(spec, key, new, &node_flag(model, spec, earlier)),
+        fill_command(key, &format!("{}:{path}", spec.name), spec.volume_size(name), &node_flag(model, spec, earlier)),
     )
 }
 
-/// Returns the command that creates a volume from the files that the app's replica has at its path.
-pub(super) fn fill_command(spec: &AppSpec, key: &str, mount: &VolumeMount, node_flag: &str) -> String {
-    let size_mib = spec.volume_size(&mount.name).0.div_ceil(1 << 20);
-    format!("bellows volume fill {} {}:{}{node_flag} --size {size_mib}Mi", key_in_command(key), spec.name, mount.path)
+/// Returns the command that creates a volume from the files of replicas. Each source is `APP:/PATH`.
+pub(super) fn fill_command(key: &str, sources: &str, size: Bytes, node_flag: &str) -> String {
+    format!("bellows volume fill {} {sources}{node_flag} --size {}Mi", key_in_command(key), size.0.div_ceil(1 << 20))
 }
 
 /// Returns the flag that puts a new volume beside this one, because an app needs all its volumes on one node.
@@ -263,7 +263,7 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
     let Some(app) = view.model.app_named(spec) else { return Ok(None) };
     let running = as_running(view.model, &app.serving().spec);
     let mut unsaved = undeclared(&running, folders);
-    unsaved.extend(super::folder_volumes::written_in_layer(view, app, &running, spec)?);
+    unsaved.extend(covering_volumes(view, app, spec).into_iter().map(|(_, mount)| mount.path.clone()));
     let is_needed = |(key, mount): &(String, &VolumeMount)| {
         !view.model.volumes.contains_key(key)
             && !mount.shared
@@ -303,7 +303,7 @@ pub(super) fn completed_revisions(
 }
 
 /// Returns the spec without the declarations of folders whose files are in the replica's layer.
-fn as_running(model: &Model, spec: &AppSpec) -> AppSpec {
+pub(super) fn as_running(model: &Model, spec: &AppSpec) -> AppSpec {
     let mut running = AppSpec { disposable: Vec::new(), ..spec.clone() };
     running.template.main.mounts.volumes.retain(|mount| !model.awaits_files(&spec.tenant, mount));
     running

@@ -6,6 +6,7 @@ mod accounts;
 mod apps;
 mod architectures;
 mod certificates;
+mod covered_files;
 mod defaults;
 mod folder_volumes;
 mod image_defaults;

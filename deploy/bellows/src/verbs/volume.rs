@@ -51,9 +51,9 @@ JSON: as `bellows volume ls`, with notice for a warning")]
         /// The volume. In the Compose project shop, `data` is shop-data, and `db_data` is shop--db-data
         #[arg(value_parser = volume_name)]
         name: String,
-        /// A local folder, or APP:/PATH for one in a running replica
-        #[arg(value_name = "FOLDER")]
-        source: String,
+        /// A local folder, or APP:/PATH for one in a running replica. Several of the latter are merged
+        #[arg(value_name = "FOLDER", required = true)]
+        sources: Vec<String>,
         /// Size of the volume [default: 4Gi, or what the files need]
         #[arg(long, value_parser = volume_bytes)]
         size: Option<u64>,
@@ -160,13 +160,13 @@ pub async fn run(command: VolumeCommand, globals: &Globals) -> Result<(), Failur
             let passphrase = source.is_sealed().then(|| password::read("passphrase", passphrase_stdin)).transpose()?;
             source.restore(connection, target(name, node), passphrase, from.as_deref()).await?
         }
-        VolumeCommand::Fill { name, source, size, replace, node } => {
+        VolumeCommand::Fill { name, sources, size, replace, node } => {
             let exists = list(connection, &globals.tenant).await?.volumes.iter().any(|volume| volume.name == name);
             if exists && !replace {
                 return Err(Failure::failed(format!("volume {name} exists; nothing was changed"))
                     .hint("--replace replaces its data, and `bellows cp` adds files to it"));
             }
-            let contents = VolumeContents::open(&source, globals).await?;
+            let contents = VolumeContents::open(&sources, globals).await?;
             fill(connection, target(name, node), contents.size(size, exists), contents).await?
         }
         VolumeCommand::Backup { name, file } => return volume_backup::save(connection, &name, &file, globals).await,

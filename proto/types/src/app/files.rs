@@ -16,6 +16,11 @@ pub fn is_placeholder(name: &str) -> bool {
     [".gitkeep", ".keep", ".gitignore", "Thumbs.db"].contains(&name)
 }
 
+/// Returns the SQLite database to which a journal belongs. SQLite would replay it into any other version of that file.
+pub fn database_of(path: &str) -> Option<&str> {
+    ["-wal", "-shm", "-journal"].into_iter().find_map(|ending| path.strip_suffix(ending))
+}
+
 /// At most one of `content`, `data`, `entries` and `packed` has something.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileMount {

@@ -218,6 +218,37 @@ fn no_change_of_the_mounts_hides_what_a_service_has_written() {
 }
 
 #[test]
+fn the_advised_command_merges_what_two_services_have_written_to_their_build_context() {
+    machine(&["busybox", "buildah", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let cli = &project.cluster.dev.cli;
+    project.write("web/Dockerfile", "FROM scratch\nCOPY . /app\nCOPY busybox /bin/sh\nCOPY busybox /bin/\n");
+    let write_file = |mode: &str| {
+        let service = format!("{{build: web, init: true, command: busybox sleep 999, volumes: ['./web:/app:{mode}']}}");
+        let (services, volumes) = (format!("web: {service}, worker: {service}"), "dir-web: {x-bellows: {size: 32Mi}}");
+        project.write("compose.yaml", &format!("{{name: shop, services: {{{services}}}, volumes: {{{volumes}}}}}"));
+    };
+    // Version 0.4 has translated both modes in this way.
+    write_file("ro");
+    project.must("apply -f . --wait");
+    assert_eq!(
+        shell(cli, "shop-web", "cd /app; echo -n upload- >upload; echo -n old >log; busybox touch -d 2020-01-01 log"),
+        ""
+    );
+    assert_eq!(shell(cli, "shop-worker", "cd /app; echo -n report- >report; echo -n new- >log"), "");
+
+    write_file("rw");
+    let advice = text(&project.command("apply -f .").output().expect("it was built").stderr);
+    project.must(advice.split('`').find_map(|part| part.strip_prefix("bellows ")).expect("it names a command"));
+    project.must("apply -f . --build --wait");
+    for app in ["shop-web", "shop-worker"] {
+        assert_eq!(shell(cli, app, "cd /app; busybox cat upload report log .log.replaced-*"), "upload-report-new-old");
+    }
+    cli.fails(&["volume", "fill", "other", "shop-web:/app/log"], "is no folder");
+    project.cluster.end();
+}
+
+#[test]
 fn a_mounted_build_context_takes_over_what_the_service_has_written_there() {
     machine(&["busybox", "buildah", "mkfs.ext4"]);
     let project = BuildProject::new();

@@ -1,5 +1,7 @@
 //! Makes the upload of `bellows volume fill`: the volume's size, and a compressed tar archive.
 
+mod merge;
+
 use std::fs::{self, Metadata};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -50,16 +52,25 @@ impl SpaceEstimate {
 }
 
 impl VolumeContents {
-    /// Takes a local folder, or `APP:/PATH`.
-    pub async fn open(source: &str, globals: &Globals) -> Result<Self, Failure> {
-        match CopyPath::parse(source) {
-            CopyPath::Local(folder) => Self::of_folder(&folder),
-            CopyPath::InReplica { subject, path } => {
-                let failed =
-                    |error| Failure::failed(format!("cannot save the replica's files in a temporary file: {error}"));
-                cp::read_archive(&subject, &path, globals, move |archive| Self::save(archive).map_err(failed)).await
+    /// Takes a local folder, or any number of `APP:/PATH`.
+    pub async fn open(sources: &[String], globals: &Globals) -> Result<Self, Failure> {
+        let failed = |error| Failure::failed(format!("cannot collect the files: {error}; nothing was changed"));
+        let mut saved = Vec::new();
+        for source in sources {
+            match CopyPath::parse(source) {
+                CopyPath::Local(folder) if sources.len() == 1 => return Self::of_folder(&folder),
+                CopyPath::Local(_) => return Err(Failure::usage("only folders of replicas, APP:/PATH, can be merged")),
+                CopyPath::InReplica { subject, path } => {
+                    let read = move |archive| save(archive).map_err(failed);
+                    saved.push((source.clone(), cp::read_archive(&subject, &path, globals, read).await?));
+                }
             }
         }
+        let archive = match saved.pop_if(|_| sources.len() == 1) {
+            Some((_, only)) => Ok(only),
+            None => merge::merge(&saved),
+        };
+        archive.and_then(Self::of_archive).map_err(failed)
     }
 
     fn of_folder(named: &Path) -> Result<Self, Failure> {
@@ -76,14 +87,14 @@ impl VolumeContents {
         Ok(Self { source: ContentSource::Folder(folder), needed })
     }
 
-    fn save(mut archive: impl Read) -> io::Result<Self> {
-        let mut encoder = compressor(tempfile::tempfile()?)?;
-        io::copy(&mut archive, &mut encoder)?;
-        let mut file = encoder.finish()?;
+    fn of_archive(mut file: fs::File) -> io::Result<Self> {
         let mut needed = SpaceEstimate::default();
-        file.rewind()?;
-        for entry in tar::Archive::new(zstd::Decoder::new(&file)?).entries()? {
-            needed.add(entry?.size());
+        for entry in reopen(&file)?.entries()? {
+            let entry = entry?;
+            if needed.files == 0 && !entry.header().entry_type().is_dir() {
+                return Err(io::Error::other(format!("{:?} is no folder; `bellows cp` copies files", entry.path()?)));
+            }
+            needed.add(entry.size());
         }
         file.rewind()?;
         Ok(Self { source: ContentSource::Saved(file), needed })
@@ -105,6 +116,18 @@ impl VolumeContents {
         };
         write().map_err(unreadable)
     }
+}
+
+/// Returns a temporary file with the compressed archive.
+fn save(mut archive: impl Read) -> io::Result<fs::File> {
+    let mut encoder = compressor(tempfile::tempfile()?)?;
+    io::copy(&mut archive, &mut encoder)?;
+    encoder.finish()
+}
+
+fn reopen(mut saved: &fs::File) -> io::Result<tar::Archive<impl Read>> {
+    saved.rewind()?;
+    Ok(tar::Archive::new(zstd::Decoder::new(saved)?))
 }
 
 fn unreadable(error: io::Error) -> Failure {

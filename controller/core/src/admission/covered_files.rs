@@ -1,0 +1,82 @@
+//! Keeps a new volume from hiding what a service has written to its stored layer at that path.
+//!
+//! A volume of one running service takes those files over by itself. Any other has to be filled first.
+
+use std::collections::BTreeMap;
+
+use bellows_types::AppSpec;
+use bellows_types::app::mounts::{FileMount, OnNewImage, VolumeMount};
+use bellows_types::image_name::BUILT_PREFIX;
+
+use super::image_volumes::{as_running, fill_command, node_of_oldest_replica};
+use super::migrate::was_built_in;
+use crate::context::ClusterView;
+use crate::model::command::Refusal;
+use crate::model::volumes::volume_keys;
+use crate::model::{App, with_tenant_flag};
+
+/// Returns the new volumes of `spec`, by their keys, that belong where the service has so far written to its layer.
+pub(super) fn covering_volumes<'s>(
+    view: &ClusterView<'_>,
+    app: &App,
+    spec: &'s AppSpec,
+) -> Vec<(String, &'s VolumeMount)> {
+    let mounts = volume_keys(spec).zip(spec.volumes());
+    let new: Vec<_> = mounts.filter(|(key, mount)| !mount.read_only && !view.model.volumes.contains_key(key)).collect();
+    if new.is_empty() {
+        return new;
+    }
+    let running = as_running(view.model, &app.serving().spec);
+    let is_of_image =
+        |mount: &VolumeMount| mount.on_new_image == OnNewImage::Update || was_built_in(&running, spec, &mount.path);
+    let is_taken_over = |mount: &VolumeMount| {
+        let source = spec.template.main.mounts.files.iter().find(|file| file.path == mount.path);
+        // Version 0.4 has also left a large part of the build context to the image.
+        let is_of_build =
+            |file: &FileMount| file.packed.is_some() && running.template.main.image.starts_with(BUILT_PREFIX);
+        view.model.group.stores_new_data() && !mount.shared && source.map_or(!mount.no_copy, is_of_build)
+    };
+    let is_written = |(_, mount): &(String, &VolumeMount)| {
+        (is_of_image(mount) || is_taken_over(mount))
+            && running.layer_spec().is_some()
+            && !running.declares_folder(&mount.path)
+    };
+    new.into_iter().filter(is_written).collect()
+}
+
+/// Refuses a new volume that cannot take the files over, because its service does not run, or several services have some.
+pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec]) -> Result<(), Refusal> {
+    let mut shared = BTreeMap::<String, Vec<_>>::new();
+    for (app, spec) in specs.iter().filter_map(|spec| Some((view.model.app_named(spec)?, *spec))) {
+        for (key, mount @ VolumeMount { name, path, .. }) in covering_volumes(view, app, spec) {
+            let has_files = view.state.volumes.layers_of(app.id).next().is_some();
+            match node_of_oldest_replica(view, app)? {
+                Some(node) if mount.shared => shared.entry(key).or_default().push((spec, mount, node)),
+                // One that has finished would only finish again.
+                None if has_files && !app.runs.has_exited => {
+                    let refusal = Refusal::Conflict(format!(
+                        "the new volume {name} would hide what the service has written to {path}, unless it runs.\n  \
+                         to take the files along: start it, with `bellows project start` or `bellows scale`, and apply the file again\n  \
+                         to delete all its files outside volumes: run `bellows rm {}` first",
+                        with_tenant_flag(&spec.tenant, &spec.name),
+                    ));
+                    return Err(refusal.of_app(spec, specs.len()));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    let Some((key, writers)) = shared.pop_first() else { return Ok(()) };
+    let sources: Vec<_> = writers.iter().map(|(spec, mount, _)| format!("{}:{}", spec.name, mount.path)).collect();
+    let (spec, mount, node) = writers[0];
+    let node = view.node_name(view.model.volume_node(spec).unwrap_or(node));
+    Err(Refusal::Conflict(format!(
+        "the new volume {} would hide what the services have written to {}.\n  \
+         if they write nothing there that they need: add `:ro` to these mounts\n  \
+         to take the files along: let them run but stop writing there, run `{}`, and apply the file",
+        mount.name,
+        mount.path,
+        fill_command(&key, &sources.join(" "), spec.volume_size(&mount.name), &format!(" --node {node}")),
+    )))
+}
