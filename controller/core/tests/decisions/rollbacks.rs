@@ -52,6 +52,12 @@ pub fn change(cluster: &mut TestCluster, request: Request) {
     cluster.run(Millis(12_000));
 }
 
+/// Returns those of the request's first app.
+pub fn notices(cluster: &mut TestCluster, request: Request) -> String {
+    let admitted = cluster.core.preview(&Requester::Operator("ann".to_owned()), "", request).expect("admitted");
+    admitted.apps[0].notices.join("; ")
+}
+
 fn load(name: &str, build: &str) -> Request {
     let (name, digest) = (name.to_owned(), format!("sha256:{build}"));
     Request::RegisterImage { name, digest, manifests: Default::default(), size: Bytes(1), source: String::new() }
@@ -132,6 +138,7 @@ fn the_restored_secret_stays_until_it_is_set_again_even_with_the_same_value() {
         change(cluster, request);
         assert_eq!(versions(cluster, "web"), [1, 2]);
     }
+    assert!(notices(cluster, apply(web(2))).contains("it keeps version 1 of secret password"));
     change(cluster, set_secret("token", Some(2)));
     assert_eq!(versions(cluster, "web"), [1, 4]);
     cluster.accept(apply(with_secret(app("api", 0), "password")));
@@ -155,8 +162,7 @@ fn a_rollback_restores_routes_and_egress_but_no_caller_and_nothing_of_another_ap
     other.traffic.routes = vec![route("taken.example")];
     cluster.accept(apply(other));
 
-    let admitted = cluster.core.preview(&Requester::Operator("ann".to_owned()), "", revise(Some(0))).expect("admitted");
-    let notice = admitted.apps[0].notices.join("; ");
+    let notice = notices(cluster, revise(Some(0)));
     assert!(["blog/web", "taken.example", "alias site"].iter().all(|part| notice.contains(part)), "{notice}");
 
     change(cluster, revise(Some(0)));
