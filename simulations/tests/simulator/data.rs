@@ -91,7 +91,9 @@ fn seeds_that_once_failed() {
         let report = run(seed..seed + 1, InjectedBug::None);
         assert!(report.holds(), "{report}");
     }
-    for seed in [84, 104] {
+    // 458: a change comes between a new volume and its revision. 512: a stand-in runs when its service's files are to
+    // move. 674: a replica outlasts its revision.
+    for seed in [43, 84, 104, 458, 512, 674] {
         let options = ChaosOptions { workload: SimulatedWorkload::Files, ..ChaosOptions::default() };
         let report = chaos::run(seed..seed + 1, &options);
         assert!(report.holds(), "{report}");

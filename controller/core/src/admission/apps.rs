@@ -300,6 +300,11 @@ fn release(
         _ => None,
     };
     apps.retain(is_changed);
+    // If another change comes first, `KeepFiles` is refused. The apps must be too, or their new volumes would start empty.
+    for app in apps.iter_mut().filter(|app| app.expected.is_none()) {
+        let id = model.app_named(&app.spec).map(|known| known.id);
+        app.expected = kept_files.iter().find(|kept| Some(kept.app) == id).map(|kept| kept.generation);
+    }
     let pruned = removed.iter().filter_map(|id| model.apps.get(id)).cloned().collect();
     let action = match apps.is_empty() && removed.is_empty() && secrets.is_empty() {
         true => AdmittedAction::Answer(unchanged.unwrap_or(Outcome::Apps { changed: Vec::new() })),

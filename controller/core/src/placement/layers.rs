@@ -144,7 +144,13 @@ pub fn users_of_layer<'a>(
 }
 
 pub fn has_layer(view: &ClusterView<'_>, replica: &Replica, spec: &AppSpec) -> bool {
-    view.spec_of(&replica.origin()).is_some_and(|own| own.has_layer_of(spec))
+    // A replica can outlast its revision's place in the history.
+    let has_file = || {
+        let mut files =
+            layer_of(view, replica.app, spec).into_iter().flat_map(|one| view.state.volumes.files_of_layer(one));
+        files.any(|(file, _)| file.last == replica.id)
+    };
+    view.spec_of(&replica.origin()).map_or_else(has_file, |own| own.has_layer_of(spec))
 }
 
 pub fn layer_of(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Option<StoredLayer> {

@@ -26,19 +26,23 @@ pub fn move_for<'a>(view: &ClusterView<'a>, app: AppId, spec: &AppSpec) -> Optio
     view.state.volumes.layer_moves.get(&app).filter(|moving| layer_of(view, app, spec) == Some(moving.layer))
 }
 
-/// Does nothing while other files of the app move.
+/// Does nothing while other files of the app move, nor if [`advance`] would end this move at once.
 pub fn begin(ctx: &mut LeaderContext<'_>, app: AppId, spec: &AppSpec, (from, to): (NodeId, NodeId), size: Resources) {
     let view = ctx.view();
     let Some(layer) = layer_of(&view, app, spec).filter(|_| !view.state.volumes.layer_moves.contains_key(&app)) else {
         return;
     };
+    let moving = LayerMove { layer, from, to, stage: LayerMoveStage::Waiting };
+    if spec_to_move(&view, &moving).is_none() {
+        return;
+    }
     let text = format!(
         "its files move from {} to {}, and it is stopped for the copy",
         view.node_name(from),
         view.node_name(to)
     );
     ctx.emit(EventKind::Rollout, EventSubject::app(app), Reason::new("files_move", text));
-    ctx.state.volumes.layer_moves.insert(app, LayerMove { layer, from, to, stage: LayerMoveStage::Waiting });
+    ctx.state.volumes.layer_moves.insert(app, moving);
     ctx.state.book(to, Booking::new(app, BookingPurpose::Replica, size, ctx.now));
     bookings::keep_until(ctx, app, to, ctx.now + LATE_AFTER);
     ctx.state.images.prefetch_planned_at = Timestamp::default();

@@ -116,6 +116,7 @@ impl Simulation {
             let (tenant, name) = (app.current.spec.tenant.clone(), app.current.spec.name.clone());
             self.submit(Request::Scale { tenant, name, replicas: 1, expected: None });
         }
+        apps.iter().filter_map(completion).for_each(|request| self.submit(request));
         for app in apps.iter().filter(|app| matches!(app.rollout, RolloutPhase::Stopped(_))) {
             let (tenant, name) = (app.current.spec.tenant.clone(), app.current.spec.name.clone());
             self.submit(Request::Revise { tenant, name, roll_back_to: None, folders: Default::default() });

@@ -87,8 +87,8 @@ impl Simulation {
         });
         self.invariants
             .require(has_later_state || !is_declared, 25, || format!("the only copy of {name:?} is deleted"));
-        if has_later_state && self.data.layers.stored.get(&layer).is_some_and(|(home, _)| *home == (server, name.first))
-        {
+        // A rollback to a program whose files were given up starts without them.
+        if self.data.layers.stored.get(&layer).is_some_and(|(home, _)| *home == (server, name.first)) {
             self.data.layers.stored.remove(&layer);
         }
         self.counts.count("stored layers deleted");
@@ -241,7 +241,13 @@ impl Simulation {
             // A successor that was ordered before the volume existed starts without it.
             home.is_some() && home == self.servers[server].node && view.replicas_of(app).count() == 1
         });
-        let is_acknowledged = has_volume && is_alone && self.is_ready(server, replica);
+        // A volume takes over a disposable folder only when it is created.
+        let is_disposable = self.specs.get(&spec).is_some_and(|spec| !spec.disposable.is_empty())
+            && self.leader_view().is_some_and(|view| {
+                let mut keys = view.model.apps.get(&app).into_iter().flat_map(|one| volume_keys(&one.current.spec));
+                keys.any(|key| view.model.volumes.get(&key).is_some_and(|record| record.is_created()))
+            });
+        let is_acknowledged = has_volume && !is_disposable && is_alone && self.is_ready(server, replica);
         let history = &mut self.data.layers;
         history.temporary.entry((server, replica)).or_default().insert(history.last_write);
         if is_acknowledged {
