@@ -9,7 +9,7 @@ use bellows_types::{Architecture, Millis};
 use serde_json::Value;
 
 /// As many as an app can mount.
-const MAX_FOLDERS: usize = 32;
+pub(crate) const MAX_FOLDERS: usize = 32;
 
 /// Returns the architecture in the config of a stored manifest. An image without a known one counts as amd64, and its node says why it
 /// cannot run.

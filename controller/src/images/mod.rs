@@ -26,6 +26,7 @@ use bellows_proto::operator::InspectImageResponse;
 use bellows_registry::{RegistryClient, blocking};
 use bellows_types::wire::{InvalidField, check_count};
 use bellows_types::{Architecture, Bytes, ImageManifests, ManifestDigests};
+pub(crate) use config::MAX_FOLDERS;
 pub(crate) use maintenance::{needed_images, used_architectures};
 use tokio::sync::{Mutex, Notify, RwLock};
 use tonic::Status;

@@ -138,12 +138,22 @@ async fn plan_loads(
     connection: &Connection,
     globals: &Globals,
 ) -> Result<Vec<ImageToBuild>, Failure> {
+    let with_folders = builds.iter().flat_map(|named| {
+        let folders = DockerfileNeeds::of(&named.build).folders;
+        named.names.iter().map(move |name| (name, folders.clone()))
+    });
+    let folders: BTreeMap<_, _> = with_folders.collect();
+    let describe = |name: &String, image, size_bytes| ImageToBuild {
+        image: Some(image),
+        size_bytes,
+        folders: folders.get(name).cloned().unwrap_or_default(),
+    };
     let mut tenants = apps.iter().map(|app| &app.spec.tenant).chain([&globals.tenant]);
     if !tenants.any(|tenant| cluster.tenants_with_disk_quota.contains(tenant)) {
         let named = |name: &String| {
             let image =
                 RegisterImageRequest { tenant: connection.named_tenant(), name: name.clone(), ..Default::default() };
-            ImageToBuild { image: Some(image), size_bytes: 0 }
+            describe(name, image, 0)
         };
         return Ok(builds.iter().flat_map(|build| &build.names).map(named).collect());
     }
@@ -152,8 +162,8 @@ async fn plan_loads(
         build_and_load(builds, &cluster.architectures, builder, BuildPurpose::Measure, connection, globals).await?
     {
         let size_bytes = image.all().map(|one| one.bytes).sum();
-        let requests = image.names.iter().map(|name| image_load::registration(connection, name, &image));
-        planned.extend(requests.map(|request| ImageToBuild { image: Some(request), size_bytes }));
+        let registered = |name: &String| describe(name, image_load::registration(connection, name, &image), size_bytes);
+        planned.extend(image.names.iter().map(registered));
     }
     Ok(planned)
 }

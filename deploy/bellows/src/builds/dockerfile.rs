@@ -1,4 +1,4 @@
-//! What a Dockerfile needs: the images of other builds, and features of BuildKit.
+//! What a Dockerfile needs: the images of other builds, features of BuildKit, and volumes.
 
 use std::path::Path;
 
@@ -9,6 +9,8 @@ pub struct DockerfileNeeds {
     pub images: Vec<String>,
     /// One feature that Docker has only with BuildKit. One that buildah and podman often lack too comes first.
     pub feature: Option<BuildkitFeature>,
+    /// The `VOLUME`s that the image has for certain: those of the last stage, unless the build has a target.
+    pub folders: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,15 +36,23 @@ impl DockerfileNeeds {
             .filter(|(is_used, _)| *is_used)
             .map(|(_, name)| BuildkitFeature { is_common: true, name });
         needs.feature = needs.feature.into_iter().chain(of_flags).min();
+        needs.folders.retain(|path| build.target.is_none() && !path.contains('$'));
         needs
     }
 
     fn parse(text: &str) -> Self {
         let mut images = Vec::new();
         let mut features = Vec::new();
+        let mut folders = Vec::new();
         for instruction in dockerfile::parse(text) {
             match instruction.name.as_str() {
-                "FROM" => images.extend(instruction.arguments.first().cloned()),
+                "FROM" => {
+                    images.extend(instruction.arguments.first().cloned());
+                    folders.clear();
+                }
+                "VOLUME" => {
+                    folders.extend(instruction.arguments.iter().map(|path| path.trim_end_matches('/').to_owned()))
+                }
                 "RUN" | "COPY" | "ADD" => images.extend(instruction.flag("--from").map(str::to_owned)),
                 _ => continue,
             }
@@ -52,7 +62,7 @@ impl DockerfileNeeds {
                 features.push(BuildkitFeature { is_common: false, name: "a here-document" });
             }
         }
-        Self { images, feature: features.into_iter().min() }
+        Self { images, feature: features.into_iter().min(), folders }
     }
 }
 
@@ -70,5 +80,7 @@ mod tests {
         let feature = |text| DockerfileNeeds::parse(text).feature.map(|feature| feature.name);
         assert_eq!(feature("RUN --mount=type=cache cat <<-'END' >a\nb\nEND"), Some("a here-document"));
         assert_eq!(feature("RUN echo $((1 <<BITS ))\n# COPY --link a b"), None);
+        let staged = DockerfileNeeds::parse("FROM a\nVOLUME /cache\nFROM b\nVOLUME [\"/data/\", \"/logs\"]");
+        assert_eq!(staged.folders, ["/data", "/logs"]);
     }
 }

@@ -150,8 +150,11 @@ async fn send(
     let store = Store::open(folder.path().join("store")).map_err(not_packed)?;
     let mut image = store.pack_files(&Vec::from_iter(files.into_values()), now).map_err(not_packed)?;
     image.names = vec![name.to_owned()];
-    let described =
-        ImageToBuild { image: Some(image_load::registration(connection, name, &image)), size_bytes: image.bytes };
+    let described = ImageToBuild {
+        image: Some(image_load::registration(connection, name, &image)),
+        size_bytes: image.bytes,
+        folders: Vec::new(),
+    };
     if mode == ApplyMode::Apply {
         let blobs = image_load::missing_blobs(connection, &store, &image).await?;
         let upload = image_load::upload(connection, &store, image, &blobs, globals).await?;

@@ -1,8 +1,11 @@
 //! Gives admission what it needs to complete an app from its image.
 
 use bellows_core::input::{AppRequest, ImageFacts, ImageVolumeNames};
+use bellows_proto::operator::ImageToBuild;
 use bellows_proto::types::ImageVolumes;
 use bellows_types::Bytes;
+use bellows_types::app::mounts::is_mount_path;
+use bellows_types::image_name::short_name;
 use tonic::Status;
 
 pub(super) fn add_image_facts(
@@ -23,4 +26,14 @@ pub(super) fn add_image_facts(
         sizes: sizes.into_iter().map(|(name, size)| (name, Bytes(size))).collect(),
     });
     Ok(())
+}
+
+/// Lets a dry run check the `VOLUME`s of an image that is not built yet.
+pub(super) fn add_folders_of_build(app: &mut AppRequest, builds: &[ImageToBuild]) {
+    let name = short_name(&app.spec.template.main.image);
+    let own = builds.iter().find(|build| build.image.as_ref().is_some_and(|image| short_name(&image.name) == name));
+    let declared = own.into_iter().flat_map(|build| &build.folders).filter(|path| is_mount_path(path));
+    app.image.folders.extend(declared.take(crate::images::MAX_FOLDERS).cloned());
+    app.image.folders.sort();
+    app.image.folders.dedup();
 }

@@ -41,7 +41,7 @@ impl Services {
 
     /// Converts the images that the client of a dry run would load.
     pub(crate) fn planned_builds(&self, by: &ApiCall, builds: Vec<ImageToBuild>) -> Result<Vec<PlannedImage>, Status> {
-        let convert = |ImageToBuild { image, size_bytes }| {
+        let convert = |ImageToBuild { image, size_bytes, .. }| {
             let RegisterImageRequest { name, digest, tenant, other_digests } = required("builds.image", image)?;
             let key = self.image_name(by, tenant, name)?.key();
             let digests = other_digests.into_iter().chain([digest]).collect();

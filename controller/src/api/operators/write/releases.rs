@@ -19,7 +19,7 @@ use bellows_types::wire::{convert_required, required};
 use bellows_types::{AppId, Generation, ReplicaId};
 use tonic::Status;
 
-use super::image_facts::add_image_facts;
+use super::image_facts::{add_folders_of_build, add_image_facts};
 use crate::api::operators::arguments::check_name;
 use crate::auth::ApiCall;
 use crate::diagnosis::egress::blocked_egress;
@@ -58,11 +58,13 @@ impl Services {
             return Err(Status::invalid_argument("large files were not sent; use `bellows apply`"));
         }
         let secrets = self.project_secrets(by, request.secrets).await?;
-        let builds = if request.dry_run { self.planned_builds(by, request.builds)? } else { Vec::new() };
+        let unbuilt = if request.dry_run { request.builds } else { Vec::new() };
+        let builds = self.planned_builds(by, unbuilt.clone())?;
         let specs = apps.iter_mut().map(|app| &mut app.spec).collect();
         let mut images = self.images.resolve_all(specs, request.pull, (!request.dry_run).then_some(by)).await?;
         for ((app, image), volumes) in apps.iter_mut().zip(&mut images).zip(volumes) {
             add_image_facts(app, image.facts.take(), volumes)?;
+            add_folders_of_build(app, &unbuilt);
         }
         let egress_notice = self.egress_notice(&apps).await?;
         let unfit_secrets = self.unfit_secrets(&apps, &secrets).await?;

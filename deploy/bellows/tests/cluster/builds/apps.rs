@@ -88,3 +88,13 @@ fn wrong_inputs_are_named_before_any_build_runs() {
     assert_fails(&without_builder.expect("it was built"), "apt install buildah");
     project.end();
 }
+
+#[test]
+fn a_dry_run_refuses_the_volume_of_a_dockerfile_for_several_replicas() {
+    machine(&[]);
+    let project = BuildProject::new();
+    project.write("web/Dockerfile", "FROM scratch\nVOLUME /data\n");
+    project.write("web.yaml", "{name: web, build: web, replicas: 2}");
+    assert_fails(&project.run("apply -f web.yaml --dry-run"), "disposable: [/data]");
+    project.cluster.end();
+}
