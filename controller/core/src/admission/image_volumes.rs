@@ -165,7 +165,11 @@ fn check_not_hidden(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Res
     };
     let hiding = volume_keys(spec).zip(spec.volumes()).find(is_empty_within);
     let Some((key, new)) = hiding.filter(|_| !spec.disposable.contains(&earlier.path)) else { return Ok(()) };
-    Err(Refusal::Conflict(describe_hiding(model, spec, earlier, &key, new)))
+    let around = volume_keys(spec).zip(spec.volumes()).filter(|(key, mount)| {
+        model.volumes.contains_key(key) && is_within(&new.path, &mount.path) && is_within(&mount.path, &earlier.path)
+    });
+    let innermost = around.map(|(_, mount)| mount).max_by_key(|mount| mount.path.len());
+    Err(Refusal::Conflict(describe_hiding(model, spec, innermost.unwrap_or(earlier), &key, new)))
 }
 
 pub(super) fn describe_hiding(

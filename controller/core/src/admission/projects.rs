@@ -31,7 +31,8 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
                 let pruned = removed.iter().filter_map(|id| view.model.apps.get(id)).map(|app| &app.current.spec);
                 let mut own =
                     pruned.filter(|old| (&old.tenant, &old.template.project) == (&spec.tenant, &spec.template.project));
-                own.find_map(|old| folder_volumes::replaced_volume(old, spec))
+                let of_pruned = own.find_map(|old| folder_volumes::replaced_volume(old, spec));
+                of_pruned.or_else(|| hidden_files_of_removed(view.model, spec, &wanted))
             }),
         };
         let misspelled = || {
@@ -45,6 +46,14 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
         let problem = problem.or_else(|| undone_rollback(view, spec, specs));
         problem.or_else(misspelled).map_or(Ok(()), |problem| Err(Refusal::Conflict(problem).of_app(spec, specs.len())))
     })
+}
+
+fn hidden_files_of_removed(model: &Model, spec: &AppSpec, wanted: &BTreeSet<String>) -> Option<String> {
+    let problem = folder_volumes::hidden_files(model, model.removed_service(spec)?, spec, wanted)?;
+    Some(format!(
+        "{problem}\n  The service was removed. If a step needs it, first apply its earlier file. If you no longer need \
+         that data, delete its volume with `bellows volume rm`"
+    ))
 }
 
 /// Finds a rolled-back service into whose mounted build context `spec` would begin to write the files of another build.

@@ -21,6 +21,7 @@ pub mod permitted;
 pub mod pools;
 pub mod quota;
 mod release;
+mod removed_services;
 mod restored_images;
 pub mod revocations;
 pub mod rollout;
@@ -114,6 +115,9 @@ pub struct Model {
     /// For each volume whose data is still in the writable layer of a replica.
     #[serde(default)]
     pub unsaved_folders: BTreeMap<String, volumes::UnsavedFolder>,
+    /// See [`Self::removed_service`]. Oldest first.
+    #[serde(default)]
+    pub removed_services: Vec<AppSpec>,
     /// The node that gets the volumes of each removed node. They are restored one by one, so the choice must be stored.
     #[serde(default)]
     pub successors: BTreeMap<NodeId, NodeId>,

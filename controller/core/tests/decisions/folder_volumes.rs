@@ -362,3 +362,23 @@ fn a_new_service_writes_no_other_build_into_the_folder_of_a_rolled_back_one() {
     assert!(matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains("--build")), "{outcome:?}");
     cluster.accept(Request::apply([built("web", "cc"), built("worker", "cc")]));
 }
+
+#[test]
+fn a_removed_service_is_checked_as_if_it_still_ran() {
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, apply(with_volume(0o755, OnConflict::Stop)));
+    create_volume(&mut cluster);
+    change(&mut cluster, crate::support::app::remove("web"));
+
+    let mut renamed = with_copy(0o755);
+    let mount = VolumeMount { name: "shop--dir-www".to_owned(), path: "/site".to_owned(), ..Default::default() };
+    renamed.add_volume(mount, Bytes(1 << 30));
+    let scaled = with_copy(0o755).with_template(|template| template.like_docker = None);
+    for spec in [renamed, scaled.clone()] {
+        let outcome = format!("{:?}", cluster.request(apply(spec)));
+        assert!(outcome.contains("shop--dir-site") && outcome.contains("was removed"), "{outcome}");
+    }
+    change(&mut cluster, Request::RemoveVolume { key: "default/shop--dir-site".to_owned() });
+    assert_eq!(cluster.core.model().removed_services, []);
+    cluster.accept(apply(scaled));
+}

@@ -437,7 +437,13 @@ fn the_last_backup_and_successors_are_restored() {
     let unsaved = UnsavedFolder { folder, size: Bytes(5), revision: RevisionNumber(3) };
     let with_backup =
         Model { last_backup: Some(backup), unsaved_folders: [("a/c".to_owned(), unsaved)].into(), ..Model::default() };
-    for model in [with_backup, Model { successors: [(NodeId(1), NodeId(2))].into(), ..Model::default() }] {
+    let mut service = bellows_types::AppSpec::default();
+    service.template.like_docker = Some(Box::default());
+    service.add_volume(Default::default(), Bytes(5));
+    service.template.main.mounts.files.push(Default::default());
+    let with_removed = Model { removed_services: vec![service], ..Model::default() };
+    for model in [with_backup, with_removed, Model { successors: [(NodeId(1), NodeId(2))].into(), ..Model::default() }]
+    {
         let stored = model_to_log(&model);
         assert_eq!(model_from_log(stored).expect("just converted"), model);
     }

@@ -122,6 +122,7 @@ impl Application<'_> {
             rollout: RolloutPhase::Testing,
         };
         self.model.replace_routes(id, None, Some(&spec));
+        self.model.forget_removed_service(&spec);
         self.model.apps.insert(id, app);
         self.model.app_names.insert((spec.tenant.clone(), spec.name.clone()), id);
         let text = format!("app {} declared with {wanted} wanted", spec.name);
@@ -232,6 +233,7 @@ impl Application<'_> {
         let app = self.model.apps.remove(&id)?;
         self.model.replace_routes(id, Some(&app.current.spec), None);
         self.model.release_address(app.address);
+        self.model.remember_removed_service(&app.current.spec);
         app.runs.active.iter().for_each(|run| drop(self.model.apps.remove(run)));
         let AppSpec { tenant, name, .. } = *app.current.spec;
         self.audit(EventKind::AppChanged, Some(id), None, "removed", format!("app {name} removed"));

@@ -86,6 +86,7 @@ impl Application<'_> {
     pub(super) fn remove_volume(&mut self, key: &str) -> Result<(), Refusal> {
         self.model.check_volume_removal(key)?;
         self.model.volumes.remove(key);
+        self.model.forget_mounts_of_volume(key);
         if let Some(backup) = &mut self.model.last_backup {
             backup.volumes.remove(key);
         }
