@@ -28,13 +28,17 @@ impl PreparedVolume<'_> {
     pub fn follow(&self, source: SourceFolder<'_>, owner: (u32, u32)) -> Result<(), LaunchFailure> {
         let Self { mount, volume, app, .. } = *self;
         self.record_first_files().map_err(|error| failed(volume, &error))?;
+        // A choice is for the rollout that it came with, and not for a rollback to it or a restored volume. The leader
+        // calls no revision untried whose replicas overlap on a shared volume and keep their layer.
+        let is_chosen = self.is_untried || (volume.shared && !volume.read_only && !app.recreate);
         let rule = match volume.on_conflict() {
-            OnConflict::Keep => ConflictRule::Keep,
-            OnConflict::Replace => ConflictRule::Replace,
-            OnConflict::Unspecified if self.is_untried || volume.read_only => ConflictRule::Stop,
-            OnConflict::Unspecified => ConflictRule::Restore,
+            OnConflict::Keep if is_chosen => ConflictRule::Keep,
+            OnConflict::Replace if is_chosen => ConflictRule::Replace,
+            _ if self.is_untried || volume.read_only => ConflictRule::Stop,
+            _ => ConflictRule::Restore,
         };
-        let update = SourceUpdate { source, app: &app.name, gitignore: &volume.gitignore, rule, owner };
+        let (gitignore, is_tracked) = (&volume.gitignore, volume.tracked);
+        let update = SourceUpdate { source, app: &app.name, gitignore, is_tracked, rule, owner };
         let conflicts = mount.update_from(&update).map_err(|error| failed(volume, &error))?;
         // A reader leaves the conflicts to the app that has written these files, and starts with the volume as it is.
         if conflicts.is_empty() || volume.read_only {

@@ -140,6 +140,9 @@ fn volume() -> ValueFormat<VolumeMount> {
             &mut volume.gitignore
         })
         .describe("Patterns as in `.gitignore`, of files that stay when a folder that it follows lacks them");
+    block.field("tracked", boolean(), |volume| &mut volume.tracked).describe(
+        "Git has the other files of a folder that it follows, so deleting one is no conflict [default: false]",
+    );
     block.build().named("Volume", "Storage on one node that outlives replicas")
 }
 

@@ -40,17 +40,19 @@ pub(super) struct IgnoredPaths {
     matcher: Gitignore,
     /// Git ignores the whole source. It may be the output of a build or data, and no file is known to be either.
     covers_all: bool,
+    tracks_others: bool,
 }
 
 impl IgnoredPaths {
-    pub fn new(patterns: &[String], source: &[SourceEntry<'_>]) -> io::Result<Self> {
+    pub fn new(patterns: &[String], tracks_others: bool, source: &[SourceEntry<'_>]) -> io::Result<Self> {
         let mut builder = GitignoreBuilder::new(".");
         for pattern in patterns {
             if let Err(error) = builder.add_line(None, pattern) {
                 tracing::debug!(%error, "a pattern of a .gitignore is skipped, as git does");
             }
         }
-        let mut ignored = Self { matcher: builder.build().map_err(io::Error::other)?, covers_all: false };
+        let mut ignored =
+            Self { matcher: builder.build().map_err(io::Error::other)?, covers_all: false, tracks_others };
         let is_content =
             |entry: &&SourceEntry<'_>| !entry.is_folder() && !is_placeholder(&entry.path.to_string_lossy());
         let mut files = source.iter().filter(is_content).peekable();
@@ -64,7 +66,12 @@ impl IgnoredPaths {
         !self.covers_all && self.has(Path::new(path), is_folder)
     }
 
-    pub fn has(&self, path: &Path, is_folder: bool) -> bool {
+    /// Returns whether the file may have no other copy than those in the source and in the volume.
+    pub fn is_untracked(&self, path: &Path, is_folder: bool) -> bool {
+        !self.tracks_others || self.has(path, is_folder)
+    }
+
+    fn has(&self, path: &Path, is_folder: bool) -> bool {
         self.matcher.matched_path_or_any_parents(path, is_folder).is_ignore()
     }
 }
@@ -129,7 +136,7 @@ mod tests {
     fn verdicts(pattern: &str, contents: [&str; 3], is_of_container: bool) -> [Verdict; 2] {
         let [last, new, found] = contents;
         let ignored =
-            IgnoredPaths::new(&[pattern.to_owned()], &[SourceEntry::file("code".into(), b"")]).expect("valid");
+            IgnoredPaths::new(&[pattern.to_owned()], true, &[SourceEntry::file("code".into(), b"")]).expect("valid");
         let old = WrittenEntry { content: last.to_owned(), is_of_container, ..WrittenEntry::default() };
         let write = PlannedWrite { entry: None, path: "sub/file".to_owned(), content: new.to_owned(), old };
         let verdict = |rule| judge(&write, found, &ignored, rule);

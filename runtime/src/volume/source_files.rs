@@ -18,7 +18,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use bellows_types::app::files::database_of;
+use bellows_types::app::files::{JOURNAL_ENDINGS, database_of};
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Uid, XattrFlags};
 use rustix::io::Errno;
 
@@ -36,8 +36,8 @@ const UNFINISHED: &str = ".bellows-source.new";
 const MAX_MANIFEST_BYTES: u64 = 256 << 20;
 /// An extended attribute of the root with the id of the last source. Unlike the manifest, no container can delete it.
 const LAST_SOURCE: &str = "trusted.bellows.source";
-/// The content of a path that leads through a file or a link of a container, or of a folder that its files keep
-/// from being replaced.
+/// The content of a path that leads through a file or a link of a container, of a folder that its files keep from
+/// being replaced, or of a database whose journal has its latest writes.
 const BLOCKED: &str = "blocked";
 
 /// A source, and how a volume gets it.
@@ -47,6 +47,8 @@ pub struct SourceUpdate<'a> {
     pub app: &'a str,
     /// Patterns of the files that another copy of the source may lack.
     pub gitignore: &'a [String],
+    /// Git has the source's other files.
+    pub is_tracked: bool,
     pub rule: ConflictRule,
     /// Gets an empty volume, and one that root has from an app that has started earlier. Root can write in any case.
     pub owner: (u32, u32),
@@ -66,7 +68,7 @@ impl OpenVolume {
             return Ok(Vec::new());
         }
         let mut listing = source.list()?;
-        let ignored = IgnoredPaths::new(update.gitignore, &listing.entries)?;
+        let ignored = IgnoredPaths::new(update.gitignore, update.is_tracked, &listing.entries)?;
         let mut manifest = before.clone();
         let mut writes = manifest.take_source(std::mem::take(&mut listing.entries), app, &id, &ignored)?;
         // A container has deleted the manifest, and the source is the same.
@@ -92,6 +94,7 @@ impl OpenVolume {
         if !accepted.is_empty() {
             before.announce(&accepted, app);
             self.write_manifest(&name, &before)?;
+            accepted.iter().try_for_each(|write| self.set_database_aside(&write.path, &before))?;
             self.perform(&accepted)?;
         }
         self.complete_update(&name, &manifest, &id).map(|()| Vec::new())
@@ -114,7 +117,7 @@ impl OpenVolume {
             return Ok(());
         }
         let (mut listing, id) = (source.list()?, source.id()?);
-        manifest.take_source(std::mem::take(&mut listing.entries), app, &id, &IgnoredPaths::new(&[], &[])?)?;
+        manifest.take_source(std::mem::take(&mut listing.entries), app, &id, &IgnoredPaths::new(&[], false, &[])?)?;
         self.complete_update(&name, &manifest, &id)
     }
 
@@ -148,7 +151,9 @@ impl OpenVolume {
         for write in writes {
             let mut found = self.found_at(&write.path, before)?;
             let replaces_folder = found == FOLDER && ![FOLDER, ABSENT].contains(&&*write.content);
-            if replaces_folder && self.has_other_entries(Path::new(&write.path), &deleted)? {
+            if (replaces_folder && self.has_other_entries(Path::new(&write.path), &deleted)?)
+                || (self.has_file(&write.path)? && self.has_own_journal(&write.path, before)?)
+            {
                 found = BLOCKED.to_owned();
             }
             let verdict = judge(&write, &found, ignored, rule);
@@ -176,6 +181,19 @@ impl OpenVolume {
         Ok(false)
     }
 
+    /// Returns whether a container has written a journal beside this file.
+    fn has_own_journal(&self, path: &str, manifest: &Manifest) -> io::Result<bool> {
+        for journal in JOURNAL_ENDINGS.map(|ending| format!("{path}{ending}")) {
+            if self.has_file(&journal)? {
+                let found = self.found_at(&journal, manifest)?;
+                if manifest.entries.get(&journal).is_none_or(|written| !written.has(&found)) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
     fn has_file(&self, path: &str) -> io::Result<bool> {
         let Some(found) = self.open_within(Path::new(path), OFlags::PATH | OFlags::NOFOLLOW)? else { return Ok(false) };
         Ok(FileType::from_raw_mode(rustix::fs::fstat(found)?.st_mode) != FileType::Directory)
@@ -190,6 +208,19 @@ impl OpenVolume {
         let found = self.found_at(above, manifest)?;
         let is_free = found == ABSENT || manifest.entries.get(above).is_some_and(|entry| entry.has(&found));
         Ok(if is_free { ABSENT } else { BLOCKED }.to_owned())
+    }
+
+    /// Renames a database together with its journals, so that it stays whole and its successor gets none of them.
+    fn set_database_aside(&self, path: &str, manifest: &Manifest) -> io::Result<()> {
+        if !self.has_file(path)? || !self.has_own_journal(path, manifest)? {
+            return Ok(());
+        }
+        let Some((parent, _, name)) = self.parent_of(path)? else { return Ok(()) };
+        let aside = name_aside(name);
+        [""].into_iter().chain(JOURNAL_ENDINGS).try_for_each(|ending| {
+            let [from, to] = [name, &aside].map(|start| OsString::from_iter([start, ending.as_ref()]));
+            rename_if_present(&parent, &from, &to)
+        })
     }
 
     /// The files that earlier updates have deleted give way if the source does not fit beside them.
@@ -231,7 +262,7 @@ impl OpenVolume {
         let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         match rustix::fs::openat2(&self.root, Path::new(".").join(path), flags | OFlags::CLOEXEC, Mode::empty(), within)
         {
-            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV) => Ok(None),
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV | Errno::NAMETOOLONG) => Ok(None),
             opened => Ok(Some(opened?)),
         }
     }
@@ -328,10 +359,17 @@ fn provide_folder(parent: &OwnedFd, name: &OsStr, mode: u32, owner: Option<(u32,
 
 /// Renames an entry, if there is one, to `.NAME.replaced-RANDOM`. Programs that read all files of a folder skip such names.
 fn set_aside(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    // The longest name has 255 bytes.
+    rename_if_present(parent, name, &name_aside(name))
+}
+
+fn name_aside(name: &OsStr) -> OsString {
+    // The longest name has 255 bytes, also with the ending of a journal.
     let start = OsStr::from_bytes(&name.as_bytes()[..name.len().min(220)]);
-    let aside = OsString::from_iter([".".as_ref(), start, format!(".replaced-{}", random_word()).as_ref()]);
-    match rustix::fs::renameat_with(parent, name, parent, aside, RenameFlags::NOREPLACE) {
+    OsString::from_iter([".".as_ref(), start, format!(".replaced-{}", random_word()).as_ref()])
+}
+
+fn rename_if_present(parent: &OwnedFd, from: &OsStr, to: &OsStr) -> io::Result<()> {
+    match rustix::fs::renameat_with(parent, from, parent, to, RenameFlags::NOREPLACE) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(errno) => Err(errno.into()),
     }

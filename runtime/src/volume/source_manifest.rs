@@ -82,7 +82,7 @@ impl Manifest {
             let absent = || WrittenEntry { content: ABSENT.to_owned(), ..WrittenEntry::default() };
             let mut old = left.remove(&path).unwrap_or_else(absent);
             old.apps.insert(app.to_owned());
-            let was_untracked = ignored.has(&entry.path, entry.is_folder());
+            let was_untracked = ignored.is_untracked(&entry.path, entry.is_folder());
             let new =
                 WrittenEntry { content: entry.content()?, mode: entry.mode, next: None, was_untracked, ..old.clone() };
             if (&old.content, old.mode, &old.next) != (&new.content, new.mode, &None) {

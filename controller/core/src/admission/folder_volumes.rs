@@ -32,7 +32,7 @@ pub(super) fn hidden_files(
 
 /// Keeps `on_conflict` from starting a rollout by itself, because one `apply` sets it for all volumes and the next for none.
 ///
-/// The same holds for `gitignore`, which a commit changes. A choice for a revision that has not worked yet does count.
+/// The same holds for what git knows, which a commit changes. A choice for a revision that has not worked yet does count.
 pub(super) fn keep_conflict_choices(model: &Model, spec: &mut AppSpec) {
     let Some(app) = model.app_named(spec).filter(|_| spec.template.main.mounts.has_any_source()) else { return };
     let has_choice = spec.volumes().iter().any(|mount| mount.on_conflict != OnConflict::Stop);
@@ -43,6 +43,7 @@ pub(super) fn keep_conflict_choices(model: &Model, spec: &mut AppSpec) {
     for (mount, before) in unchanged.template.main.mounts.volumes.iter_mut().zip(app.current.spec.volumes()) {
         mount.on_conflict = before.on_conflict;
         mount.gitignore.clone_from(&before.gitignore);
+        mount.tracked = before.tracked;
     }
     if unchanged.runs_same(&app.current.spec) {
         *spec = unchanged;
@@ -64,6 +65,7 @@ pub(super) fn drop_unneeded_sources(model: &Model, spec: &mut AppSpec) {
         };
         if files.extract_if(.., is_unneeded).count() > 0 {
             volume.gitignore.clear();
+            volume.tracked = false;
             volume.on_conflict = OnConflict::Stop;
         }
     }

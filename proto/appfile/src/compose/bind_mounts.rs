@@ -10,7 +10,7 @@ use bellows_types::shell::shell_word;
 
 use super::dockerfile::{context_folder, is_copied_to};
 use super::draft::{AppDraft, overlapping, paths_within};
-use super::ignore_files;
+use super::ignore_files::{self, GitState};
 use super::lifecycle::runs_to_completion;
 use super::mounts::container_path;
 use super::tree::{ComposeResult, Tree};
@@ -145,21 +145,26 @@ fn refuse_built_database(draft: &AppDraft<'_>, mount: &Tree, context: &Path) -> 
     ))
 }
 
-/// Returns the patterns of the files that another checkout, or a build, may lack although they were not deleted.
+/// Returns the files that another checkout, or a build, may lack although they were not deleted.
 pub fn ignored_files(
     draft: &AppDraft<'_>,
     mount: &Tree,
     source: &Path,
     files: &VolumeFiles,
-) -> ComposeResult<Vec<String>> {
+) -> ComposeResult<GitState> {
     let read = || {
         let of_build =
             if matches!(files, VolumeFiles::InImage) { ignore_files::of_docker(source)? } else { Vec::new() };
-        Ok([of_build, ignore_files::of_git(source)?].concat())
+        let git = ignore_files::of_git(source)?;
+        Ok(GitState { patterns: [of_build, git.patterns].concat(), ..git })
     };
-    let patterns = read().or_else(|error| refuse_unreadable(draft, mount, source, &error))?;
+    let git = read().or_else(|error| refuse_unreadable(draft, mount, source, &error))?;
     // Too many patterns make every deletion a conflict, which loses nothing.
-    Ok(if patterns.len() > MAX_ITEMS { vec![ignore_files::ALL.to_owned()] } else { patterns })
+    Ok(if git.patterns.len() > MAX_ITEMS {
+        GitState { patterns: vec![ignore_files::ALL.to_owned()], ..git }
+    } else {
+        git
+    })
 }
 
 fn refuse_unreadable<T>(draft: &AppDraft<'_>, mount: &Tree, source: &Path, error: &std::io::Error) -> ComposeResult<T> {

@@ -11,8 +11,16 @@ use crate::saved_text;
 /// Matches all that a folder has.
 pub const ALL: &str = "/**";
 
-/// Returns what git does not track in `source`. The result does not depend on where the repository is checked out.
-pub fn of_git(source: &Path) -> io::Result<Vec<String>> {
+#[derive(Debug)]
+pub struct GitState {
+    /// The files that another checkout lacks.
+    pub patterns: Vec<String>,
+    /// Git has all other files. Outside a repository, any file may be the only copy.
+    pub tracks_others: bool,
+}
+
+/// The result does not depend on where the repository is checked out.
+pub fn of_git(source: &Path) -> io::Result<GitState> {
     let source = source.canonicalize()?;
     let above = source.ancestors().take_while(|folder| !folder.join(".git").exists()).filter_map(Path::parent);
     let mut patterns = Vec::new();
@@ -37,8 +45,9 @@ pub fn of_git(source: &Path) -> io::Result<Vec<String>> {
     }
     // Another checkout also lacks the files that git neither tracks nor ignores.
     let pattern = |path: &String| if path == "./" { ALL.to_owned() } else { format!("/{}", escaped(path)) };
-    patterns.extend(untracked(&source, &["--exclude-standard"])?.iter().flatten().map(pattern));
-    Ok(patterns)
+    let untracked = untracked(&source, &["--exclude-standard"])?;
+    patterns.extend(untracked.iter().flatten().map(pattern));
+    Ok(GitState { patterns, tracks_others: untracked.is_some() })
 }
 
 /// Returns whether git tracks all files of a folder. They are then its author's, and no products of a local run.
@@ -46,7 +55,7 @@ pub fn is_all_tracked(folder: &Path) -> io::Result<bool> {
     Ok(untracked(&folder.canonicalize()?, &[])?.is_some_and(|paths| paths.is_empty()))
 }
 
-/// Returns `None` without git or outside a repository, where there is no other checkout.
+/// Returns `None` without git or outside a repository.
 fn untracked(source: &Path, options: &[&str]) -> io::Result<Option<Vec<String>>> {
     if !source.ancestors().any(|folder| folder.join(".git").exists()) {
         return Ok(None);
@@ -153,7 +162,7 @@ mod tests {
             let status = Command::new("git").args(arguments).current_dir(root.path().join("repo")).status();
             assert!(status.expect("git is installed").success());
         }
-        of_git(&root.path().join("repo/web/site")).expect("readable")
+        of_git(&root.path().join("repo/web/site")).expect("readable").patterns
     }
 
     #[test]

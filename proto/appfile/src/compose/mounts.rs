@@ -200,9 +200,12 @@ fn add_volume_files(
             volume.set_default("on_new_image", "update");
         }
     }
-    let patterns = bind_mounts::ignored_files(draft, mount, &source, &files)?;
-    if !patterns.is_empty() {
-        volume.set_default("gitignore", patterns);
+    let git = bind_mounts::ignored_files(draft, mount, &source, &files)?;
+    if !git.patterns.is_empty() {
+        volume.set_default("gitignore", git.patterns);
+    }
+    if git.tracks_others {
+        volume.set_default("tracked", true);
     }
     Ok(())
 }

@@ -16,9 +16,12 @@ pub fn is_placeholder(name: &str) -> bool {
     [".gitkeep", ".keep", ".gitignore", "Thumbs.db"].contains(&name)
 }
 
+/// SQLite adds these to the name of a database.
+pub const JOURNAL_ENDINGS: [&str; 3] = ["-wal", "-shm", "-journal"];
+
 /// Returns the SQLite database to which a journal belongs. SQLite would replay it into any other version of that file.
 pub fn database_of(path: &str) -> Option<&str> {
-    ["-wal", "-shm", "-journal"].into_iter().find_map(|ending| path.strip_suffix(ending))
+    JOURNAL_ENDINGS.into_iter().find_map(|ending| path.strip_suffix(ending))
 }
 
 /// At most one of `content`, `data`, `entries` and `packed` has something.

@@ -69,6 +69,9 @@ pub struct VolumeMount {
     pub gitignore: Vec<String>,
     #[serde(default)]
     pub on_conflict: OnConflict,
+    /// Git has the other files of the source, so the volume may lose them.
+    #[serde(default)]
+    pub tracked: bool,
 }
 
 /// What happens when the source of a volume changes or deletes a file that the app has written.
@@ -403,6 +406,7 @@ mod wire {
                 no_copy: mount.no_copy,
                 owner: mount.owner,
                 gitignore: mount.gitignore,
+                tracked: mount.tracked,
                 on_new_image: i32::from(match mount.on_new_image {
                     OnNewImage::Keep => proto::OnNewImage::Unspecified,
                     OnNewImage::Stop => proto::OnNewImage::Stop,
@@ -450,6 +454,7 @@ mod wire {
                 no_copy: mount.no_copy,
                 owner: mount.owner,
                 gitignore: mount.gitignore,
+                tracked: mount.tracked,
             };
             let folder = |proto::HostFolder { source, path, writable }| HostFolder { source, path, writable };
             let in_memory = |proto::TmpfsMount { path, size_bytes }| TmpfsMount { path, size_bytes };

@@ -9,7 +9,7 @@ use crate::support::machine;
 use crate::together::shell;
 
 /// Applies a change whose rollout stops, and waits until the app runs again. Returns the message.
-fn stopped_rollout(project: &BuildProject, app: &str) -> String {
+pub(super) fn stopped_rollout(project: &BuildProject, app: &str) -> String {
     let output = project.command("apply -f . --wait").output().expect("it was built");
     assert!(!output.status.success(), "{output:?}");
     crate::eventually(|| {
@@ -17,6 +17,14 @@ fn stopped_rollout(project: &BuildProject, app: &str) -> String {
         probe.status.success().then_some(()).ok_or_else(|| text(&probe.stderr))
     });
     text(&output.stderr).replace("\\\"", "\"")
+}
+
+/// Makes the project a repository that has the folder's files.
+fn track(project: &BuildProject, folder: &str) {
+    for arguments in [["init", "-q"], ["add", folder]] {
+        let status = std::process::Command::new("git").args(arguments).current_dir(project.path(".")).status();
+        assert!(status.expect("git is installed").success());
+    }
 }
 
 #[test]
@@ -32,6 +40,7 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
     for name in ["same", "edited", "deleted", "both", "dropped", "dropped-edited", "sub/changed", "link/file"] {
         project.write(&format!("conf/{name}"), "source\n");
     }
+    track(&project, "conf");
     project.must("apply -f . --wait");
     let outside = project.path("outside");
     fs::create_dir(&outside).expect("writable");
@@ -117,6 +126,7 @@ fn a_rollback_undoes_a_failed_update_and_a_checkout_deletes_no_ignored_file() {
     };
     project.write(".gitignore", "site/images/\n");
     ["changed", "deleted", "images/photo"].iter().for_each(|name| project.write(&format!("site/{name}"), "old\n"));
+    track(&project, "site");
     project.must("apply -f . --wait");
 
     // This is a checkout, which lacks what git ignores.
@@ -206,6 +216,7 @@ fn a_source_destroys_no_file() {
     project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
     project.write(".gitignore", "media/\n");
     ["site/index", "site/page", "site/media/old"].iter().for_each(|name| project.write(name, "source\n"));
+    track(&project, "site");
     project.must("apply -f . --wait");
     assert!(
         cli.run(&["run", "shop-web", "--", "sh", "-c", "echo run >/site/upload; echo run >/db/row"]).status.success()
@@ -310,21 +321,16 @@ fn a_data_folder_takes_seed_files_from_git_and_a_link_replaces_no_folder_with_up
     let volumes = "{dir-data: {x-bellows: {size: 16Mi}}}";
     project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {volumes}}}"));
     project.write("data/media/seed.csv", "a,b");
-    let git = |arguments: [&str; 2]| {
-        let status = std::process::Command::new("git").args(arguments).current_dir(project.path(".")).status();
-        assert!(status.expect("git is installed").success());
-    };
-    git(["init", "-q"]);
     let untracked = project.command("apply -f . --wait").output().expect("it was built");
     assert!(text(&untracked.stderr).contains("data has data"), "{untracked:?}");
-    git(["add", "data"]);
+    track(&project, "data");
     project.must("apply -f . --wait");
     assert_eq!(shell(cli, "shop-web", "echo own >/db/media/photo; busybox cat /db/media/seed.csv"), "a,b");
 
     fs::remove_dir_all(project.path("data/media")).expect("ours");
     project.write("data/store/seed.csv", "a,b");
     std::os::unix::fs::symlink("store", project.path("data/media")).expect("ours");
-    git(["add", "data"]);
+    track(&project, "data");
     assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "media""#));
     assert_eq!(shell(cli, "shop-web", "busybox cat /db/media/photo"), "own\n");
     project.cluster.end();

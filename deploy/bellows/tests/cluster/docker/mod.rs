@@ -5,6 +5,7 @@
 mod bind_mounts;
 mod case;
 mod data;
+mod folder_conflicts;
 mod folder_updates;
 mod full_disk;
 
