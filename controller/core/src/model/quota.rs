@@ -322,10 +322,15 @@ impl Model {
     fn check_volume_space(&self, tenant: &str, added: &[(&str, Bytes)]) -> Result<(), Refusal> {
         let Some(limit) = self.access.quotas.get(tenant).and_then(|limits| limits.volumes) else { return Ok(()) };
         let after = self.volume_space(tenant, added);
-        match after > limit.max(self.volume_space(tenant, &[])) {
-            true => Err(over_quota(&format!("tenant {tenant}"), &format!("{after} of volumes"), &limit.to_string())),
-            false => Ok(()),
+        if after <= limit.max(self.volume_space(tenant, &[])) {
+            return Ok(());
         }
+        // A file does not show the volume for a `VOLUME`.
+        let new = added.iter().filter(|(name, _)| !self.volumes.contains_key(&object_key(tenant, name)));
+        let largest =
+            new.max_by_key(|(_, size)| *size).map(|(name, size)| format!(" (the new {name} has `size` {size})"));
+        let needed = format!("{after} of volumes{}", largest.unwrap_or_default());
+        Err(over_quota(&format!("tenant {tenant}"), &needed, &limit.to_string()))
     }
 
     /// Returns the size of a tenant's volumes with `added` ones. Volumes count until they are removed, also without an app.

@@ -81,7 +81,8 @@ fn priority_and_volume_space_are_limited() {
         apply(spec)
     };
     cluster.accept(with_volume("a"));
-    refuse(&mut cluster, with_volume("b"));
+    let outcome = format!("{:?}", cluster.request(with_volume("b")));
+    assert!(outcome.contains("OverQuota") && outcome.contains("the new b has `size` 64 MiB"), "{outcome}");
 }
 
 #[test]
