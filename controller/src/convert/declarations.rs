@@ -70,14 +70,14 @@ pub(super) fn kept_files_to_log(kept: &KeptFiles) -> wire::KeepFiles {
 pub(super) fn kept_files_from_log(kept: wire::KeepFiles) -> Result<Change> {
     let revision = |(number, new)| Ok((RevisionNumber(number), declaration_from_log(new)?));
     let volume = |(key, wire::KeptVolume { node, folder })| {
-        let (key, unsaved) = super::mounts::unsaved_from_log((key, folder.unwrap_or_default()));
-        (key, (NodeId(node), unsaved))
+        let (key, unsaved) = super::mounts::unsaved_from_log((key, folder.unwrap_or_default()))?;
+        Ok((key, (NodeId(node), unsaved)))
     };
     Ok(Change::KeepFiles(KeptFiles {
         app: AppId(kept.app),
         generation: Generation(kept.generation),
         revisions: kept.revisions.into_iter().map(revision).collect::<Result<_>>()?,
-        volumes: kept.volumes.into_iter().map(volume).collect(),
+        volumes: kept.volumes.into_iter().map(volume).collect::<Result<_>>()?,
     }))
 }
 

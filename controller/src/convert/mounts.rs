@@ -59,13 +59,23 @@ pub(crate) fn volume_from_log(stored: StoredVolume) -> (String, Option<VolumeRec
 }
 
 pub(super) fn unsaved_to_log((key, unsaved): (&String, &UnsavedFolder)) -> (String, wire::UnsavedFolder) {
-    let UnsavedFolder { folder: StoppedFolder { app, path }, size, revision } = unsaved.clone();
-    (key.clone(), wire::UnsavedFolder { app: app.0, path, size_bytes: size.0, revision: revision.0 })
+    let UnsavedFolder { folder: StoppedFolder { app, path }, size, revision, spared } = unsaved.clone();
+    let stored = wire::UnsavedFolder {
+        app: app.0,
+        path,
+        size_bytes: size.0,
+        revision: revision.0,
+        spared_replica: spared.map(|(replica, _)| replica.into()),
+        spared_attempt: spared.map_or(0, |(_, attempt)| attempt),
+    };
+    (key.clone(), stored)
 }
 
-pub(super) fn unsaved_from_log((key, stored): (String, wire::UnsavedFolder)) -> (String, UnsavedFolder) {
+pub(super) fn unsaved_from_log((key, stored): (String, wire::UnsavedFolder)) -> super::Result<(String, UnsavedFolder)> {
     let folder = StoppedFolder { app: AppId(stored.app), path: stored.path };
-    (key, UnsavedFolder { folder, size: Bytes(stored.size_bytes), revision: RevisionNumber(stored.revision) })
+    let spared = stored.spared_replica.map(TryInto::try_into).transpose()?.map(|id| (id, stored.spared_attempt));
+    let (size, revision) = (Bytes(stored.size_bytes), RevisionNumber(stored.revision));
+    Ok((key, UnsavedFolder { folder, size, revision, spared }))
 }
 
 pub(super) fn volumes_to_log(volumes: &BTreeMap<String, VolumeRecord>) -> Vec<StoredVolume> {

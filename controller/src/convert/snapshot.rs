@@ -115,7 +115,7 @@ pub(crate) fn model_from_log(snapshot: wire::Snapshot) -> Result<Model> {
         secrets: secrets_from_log(snapshot.secrets),
         last_secret_version: snapshot.last_secret_version,
         volumes: volumes_from_log(snapshot.volumes),
-        unsaved_folders: snapshot.unsaved_folders.into_iter().map(unsaved_from_log).collect(),
+        unsaved_folders: snapshot.unsaved_folders.into_iter().map(unsaved_from_log).collect::<Result<_>>()?,
         removed_services: convert_each("removed_services", snapshot.removed_services, TryInto::try_into)?,
         last_backup: snapshot.last_backup.map(backup_from_log),
         successors: successors_from_log(snapshot.successors),

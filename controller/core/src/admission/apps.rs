@@ -146,10 +146,13 @@ fn revised(
 ) -> Result<RevisedApp, Refusal> {
     let view = &ctx.view;
     if let Some(key) = volume_keys(&spec).find(|key| !view.model.volumes.contains_key(key)) {
-        return Err(Refusal::Conflict(format!(
-            "that revision uses volume {key}, which no longer exists; run {} first, or apply a file to get an empty one",
-            restore_command(&key)
-        )));
+        return Err(Refusal::Conflict(match view.state.volumes.active_files(&key).next() {
+            Some(_) => format!("volume {key} is not recorded, but a node has it; adopt it first (`bellows orphan ls`)"),
+            None => format!(
+                "that revision uses volume {key}, which no longer exists; run {} first, or apply a file to get an empty one",
+                restore_command(&key)
+            ),
+        }));
     }
     let folders = folders.get(&spec.template.main.image_digest).filter(|_| view.model.group.stores_new_data());
     let kept = super::rollback_volumes::keep_present(view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
@@ -201,6 +204,7 @@ fn complete(
     choose_protocols(&ctx.view, spec, &app.ports_without_protocol);
     super::image_volumes::check_assumed_sharing(ctx.view.model, spec, &app.image.folders, &app.assumed_shared)?;
     let kept = super::image_volumes::complete(&ctx.view, spec, &app.image.folders, app.image_volumes.as_ref())?;
+    super::image_volumes::check_not_dropped(ctx.view.model, spec)?;
     check_permitted(ctx, spec)?;
     let current = ctx.view.model.app_named(spec).map(|app| &app.current.spec);
     if current.is_none() && spec.name == "localhost" {

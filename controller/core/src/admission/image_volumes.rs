@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, OnNewImage, VolumeMount, is_within};
 use bellows_types::app::names::{dashed, shortened};
-use bellows_types::{AppSpec, Bytes, NodeId, RevisionNumber};
+use bellows_types::{AppSpec, Bytes, NodeId, ReplicaId, RevisionNumber};
 
 use super::covered_files::covering_volumes;
 use super::upgrade::require_latest;
@@ -13,6 +13,7 @@ use crate::model::command::{AppDeclaration, KeptFiles, Refusal};
 use crate::model::volumes::{UnsavedFolder, key_in_command, volume_keys};
 use crate::model::{App, Model, object_key};
 use crate::request::ImageVolumeNames;
+use crate::state::replica::{PlacementRecord, Replica};
 
 /// Images declare these only to get a fast or writable folder. A volume would cost them their rolling releases.
 const TEMPORARY_FOLDERS: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/var/run"];
@@ -156,6 +157,17 @@ fn check_not_replaced(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> R
     )))
 }
 
+/// Refuses an empty volume for a `VOLUME` in place of a declared one that has left the file.
+pub(super) fn check_not_dropped(model: &Model, spec: &AppSpec) -> Result<(), Refusal> {
+    let Some(before) = model.app_named(spec).map(|app| &app.current.spec) else { return Ok(()) };
+    let is_dropped = |old: &&VolumeMount| {
+        !old.read_only
+            && spec.volumes().iter().all(|kept| kept.name != old.name)
+            && spec.volumes().iter().any(|new| new.path == old.path && is_for_image(spec, new))
+    };
+    before.volumes().iter().filter(is_dropped).try_for_each(|old| check_not_replaced(model, spec, old))
+}
+
 /// Refuses an empty volume within one that Bellows has added. One that follows a source is not empty.
 fn check_not_hidden(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Result<(), Refusal> {
     let is_empty_within = |(key, mount): &(String, &VolumeMount)| {
@@ -288,7 +300,8 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
             }
         }
     });
-    let volumes = needed.into_iter().map(|(key, mount)| (key, (node, UnsavedFolder::of(app, spec, mount)))).collect();
+    let unsaved = |mount| UnsavedFolder::of(app, spec, mount, process_to_spare(view, app));
+    let volumes = needed.into_iter().map(|(key, mount)| (key, (node, unsaved(mount)))).collect();
     Ok(Some(KeptFiles { app: app.id, generation: app.generation, revisions, volumes }))
 }
 
@@ -315,8 +328,7 @@ pub(super) fn as_running(model: &Model, spec: &AppSpec) -> AppSpec {
 
 /// Returns `None` if the app has no replica.
 pub(super) fn node_of_oldest_replica(view: &ClusterView<'_>, app: &App) -> Result<Option<NodeId>, Refusal> {
-    let replicas = view.replicas_of(app.id).map(|(_, replica)| replica);
-    let oldest = replicas.filter(|one| one.ownership.counts() && !view.is_gone(one.node)).min_by_key(|one| one.id);
+    let oldest = oldest_replica(view, app);
     if oldest.is_none() && view.may_miss_replicas() {
         let name = &app.current.spec.name;
         return Err(Refusal::Conflict(format!(
@@ -324,4 +336,16 @@ pub(super) fn node_of_oldest_replica(view: &ClusterView<'_>, app: &App) -> Resul
         )));
     }
     Ok(oldest.map(|replica| replica.node))
+}
+
+fn oldest_replica<'a>(view: &ClusterView<'a>, app: &App) -> Option<&'a Replica> {
+    let replicas = view.replicas_of(app.id).map(|(_, replica)| replica);
+    replicas.filter(|one| one.ownership.counts() && !view.is_gone(one.node)).min_by_key(|one| one.id)
+}
+
+/// Returns the process that a new volume does not interrupt. One that was started after a restore has only just begun.
+pub(super) fn process_to_spare(view: &ClusterView<'_>, app: &App) -> Option<(ReplicaId, u32)> {
+    let oldest = oldest_replica(view, app)?;
+    let is_new = view.model.incarnation > 1 && matches!(oldest.placement, PlacementRecord::Decided(_));
+    (!is_new).then_some((oldest.id, oldest.observed.attempt))
 }

@@ -11,7 +11,9 @@ use bellows_types::app::mounts::{FileMount, SecretMount};
 use bellows_types::image_name::BUILT_PREFIX;
 use bellows_types::{AppId, AppSpec, Bytes, Generation, NodeId};
 
-use super::image_volumes::{completed_revisions, names_of_stored, node_of_oldest_replica, undeclared, volume_for};
+use super::image_volumes::{
+    completed_revisions, names_of_stored, node_of_oldest_replica, process_to_spare, undeclared, volume_for,
+};
 use super::nodes_for_volumes::VolumePlanner;
 use super::upgrade::require_latest;
 use super::{AdmittedAction, AdmittedRequest};
@@ -54,7 +56,8 @@ pub(super) fn complete(
     let revisions = completed_revisions(view, app, |spec| *spec = completed(spec));
     let spec = completed(&app.current.spec);
     let nodes = place_volumes(view, app, &spec)?;
-    let placed = |(key, mount)| nodes.get(&key).map(|node| (key, (*node, UnsavedFolder::of(app, &spec, mount))));
+    let unsaved = |mount| UnsavedFolder::of(app, &spec, mount, process_to_spare(view, app));
+    let placed = |(key, mount)| nodes.get(&key).map(|node| (key, (*node, unsaved(mount))));
     let volumes = volume_keys(&spec).zip(spec.volumes()).filter_map(placed).collect();
     Ok(Change::KeepFiles(KeptFiles { app: id, generation, revisions, volumes }).into())
 }

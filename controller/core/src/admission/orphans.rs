@@ -7,7 +7,7 @@ use bellows_types::volume::{HeldLayer, HeldVolume, VolumeFileState};
 use bellows_types::{AppSpec, NodeId};
 
 use super::apps::{check_permitted, declaration};
-use super::transfers::{plan_adoption, require_connected, require_unused};
+use super::transfers::{plan_adoption, require_connected, require_stopped_writers, require_unused};
 use super::{AdmissionContext, AdmittedAction, AdmittedRequest};
 use crate::context::ClusterView;
 use crate::model::callers;
@@ -43,7 +43,13 @@ pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<A
                 let volumes = BTreeMap::from([(file.label.key.clone(), record)]);
                 view.model.check_adoption(None, &volumes).map(|()| Change::Adopt { revision: None, volumes }.into())
             }
-            None => plan_adoption(view, node, file).map(AdmittedRequest::from),
+            None => {
+                // On another node, the app's other volumes return too.
+                if view.model.volumes.get(&file.label.key).is_some_and(|record| record.node == node) {
+                    require_stopped_writers(view, &file.label.key)?;
+                }
+                plan_adoption(view, node, file).map(AdmittedRequest::from)
+            }
         },
         OrphanSubject::Layer { node, file, used_as: Some(layer) } => {
             adopt_layer(view, node, HeldLayer { layer, ..file })

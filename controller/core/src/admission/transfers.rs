@@ -54,8 +54,8 @@ pub fn plan_move(view: &ClusterView<'_>, key: &str, node: Option<NodeId>) -> Res
     Ok(Some(transfer(view, TransferSource::Nodes, to, moved.into_iter().map(next).collect())))
 }
 
-/// Refuses to restore one of several volumes of an app that runs or can wake. It would start with data from two moments.
-fn require_stopped_writers(view: &ClusterView<'_>, key: &str) -> Result<(), Refusal> {
+/// Refuses to replace one of several volumes of an app that runs or can wake. It would start with data from two moments.
+pub(super) fn require_stopped_writers(view: &ClusterView<'_>, key: &str) -> Result<(), Refusal> {
     // No app runs while the node does not answer, or lacks the data.
     let is_reachable = view.model.volumes.get(key).is_some_and(|record| view.is_connected(record.node));
     if !is_reachable || view.recorded_file(key).is_none() {
@@ -78,7 +78,7 @@ fn require_stopped_writers(view: &ClusterView<'_>, key: &str) -> Result<(), Refu
             (None, Scale::Fixed { .. }) => format!("bellows scale {name} 0"),
         };
         return Err(Refusal::Conflict(format!(
-            "app {} also writes to {}, and would start with data from two moments; run `{stop}`, restore the volumes \
+            "app {} also writes to {}, and would start with data from two moments; run `{stop}`, change the volumes \
              that belong together, and start it again",
             spec.name,
             others.join(" and ")
@@ -94,12 +94,9 @@ pub(super) fn plan_restore(
     node: Option<NodeId>,
     size: Bytes,
     upload: u64,
-    is_backup: bool,
 ) -> Result<OperationStart, Refusal> {
     check_replaceable(view, key)?;
-    if is_backup {
-        require_stopped_writers(view, key)?;
-    }
+    require_stopped_writers(view, key)?;
     let own = view.model.volumes.get(key).copied().unwrap_or_default();
     let size = size.max(own.size);
     let refuse = |problem| Refusal::Conflict(format!("volume {key} cannot be restored: {problem}"));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bellows_types::app::mounts::VolumeMount;
 use bellows_types::volume::{StoppedFolder, VolumeLabel};
-use bellows_types::{AppSpec, Bytes, Millis, NodeId, RevisionNumber, Timestamp, VolumeGeneration, VolumeId};
+use bellows_types::{AppSpec, Bytes, Millis, NodeId, ReplicaId, RevisionNumber, Timestamp, VolumeGeneration, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::{App, Model, object_key, split_key, with_tenant_flag};
@@ -32,12 +32,14 @@ pub struct UnsavedFolder {
     pub size: Bytes,
     /// The app's newest revision when the volume was added. The revision that mounts it may come in the next entry.
     pub revision: RevisionNumber,
+    /// The replica and its attempt that may go on running without the volume. Any other process is stopped for the copy.
+    pub spared: Option<(ReplicaId, u32)>,
 }
 
 impl UnsavedFolder {
-    pub fn of(app: &App, spec: &AppSpec, mount: &VolumeMount) -> Self {
+    pub fn of(app: &App, spec: &AppSpec, mount: &VolumeMount, spared: Option<(ReplicaId, u32)>) -> Self {
         let folder = StoppedFolder { app: app.id, path: mount.path.clone() };
-        Self { folder, size: spec.volume_size(&mount.name), revision: app.current.number }
+        Self { folder, size: spec.volume_size(&mount.name), revision: app.current.number, spared }
     }
 }
 

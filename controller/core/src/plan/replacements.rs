@@ -1,9 +1,9 @@
-//! Replaces single replicas: one that stays ejected, that an operator restarts, or that lacks its service's files.
+//! Replaces single replicas: one that stays ejected, that an operator restarts, or that lacks its files or its volume.
 //!
 //! The replica becomes outdated, so its replacement starts first, as in a drain. A new leader does not know of it. The
 //! ingresses then report an ejected replica again.
 
-use bellows_types::{Reason, ReplicaId};
+use bellows_types::{AppId, Reason, ReplicaId};
 
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
@@ -19,6 +19,22 @@ pub fn replace_failing(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
     }
     failures::note_errors(ctx, app, node);
     replace(ctx, slot, Reason::new("errors", "it was ejected for its errors, and has not recovered"));
+}
+
+/// Stops a process that has begun since its app has got a volume for its files, as after a crash or a reboot. Only
+/// that creates the volume. It waits until the process is ready, so that no half-initialised database is copied.
+pub fn replace_without_volume(ctx: &mut LeaderContext<'_>, app: AppId) {
+    let view = ctx.view();
+    let mut awaiting = view.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == app);
+    let Some((key, unsaved)) = awaiting.next() else { return };
+    let is_due = |(_, replica): &(ReplicaSlot, &Replica)| {
+        replica.stays()
+            && replica.observed.ready
+            && unsaved.spared != Some((replica.id, replica.observed.attempt))
+            && view.volume_users_on(key, replica.node).any(|user| user.id == replica.id)
+    };
+    let Some((slot, _)) = view.replicas_of(app).find(is_due) else { return };
+    replace(ctx, slot, Reason::new("volume", format!("it has started without volume {key}, which gets its files now")));
 }
 
 pub fn check_restart(view: &ClusterView<'_>, id: ReplicaId) -> Result<(), Refusal> {

@@ -73,6 +73,9 @@ fn follow_up(ctx: &mut LeaderContext<'_>, declared: &App, features: Features) ->
     let app = declared.id;
     crate::routing::mark_asleep(ctx, app);
     super::shutdown::save_files(ctx, app);
+    if declared.stops_first() {
+        super::replacements::replace_without_volume(ctx, app);
+    }
     if features.has_standby {
         standby::retire_outdated(ctx, app);
         standby::retire_overdue_start(ctx, declared);

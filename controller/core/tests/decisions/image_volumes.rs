@@ -247,3 +247,15 @@ fn a_renamed_service_is_told_which_volume_has_its_data() {
     let notice = crate::rollbacks::notices(&mut cluster, renamed);
     assert!(notice.contains("mount a volume with `name: shop-db--data` at /data"), "{notice}");
 }
+
+#[test]
+fn no_empty_volume_takes_the_place_of_one_that_has_left_the_file() {
+    let mut cluster = cluster();
+    let mut declared = app("db", 1);
+    let mount = VolumeMount { name: "rows".to_owned(), path: "/data".to_owned(), ..VolumeMount::default() };
+    declared.add_volume(mount, Bytes(4 << 30));
+    deploy(&mut cluster, with_folders(declared, &["/data"]));
+    create_volume(&mut cluster);
+    refuse(&mut cluster, with_folders(app("db", 1), &["/data"]), "mount a volume with `name: rows` at /data");
+    cluster.accept(with_folders(AppSpec { disposable: vec!["/data".to_owned()], ..app("db", 1) }, &["/data"]));
+}

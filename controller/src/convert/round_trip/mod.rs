@@ -79,7 +79,7 @@ fn kept_files() -> impl Strategy<Value = Change> {
     let revisions = btree_map(any::<u32>().prop_map(RevisionNumber), declaration, 0..2);
     let volume = (any::<(u32, u32, u64)>(), word()).prop_map(|((node, app, size), path)| {
         let folder = volume::StoppedFolder { app: AppId(app), path };
-        (NodeId(node), UnsavedFolder { folder, size: Bytes(size), revision: RevisionNumber(node ^ app) })
+        (NodeId(node), UnsavedFolder { folder, size: Bytes(size), revision: RevisionNumber(node ^ app), spared: None })
     });
     let volumes = btree_map(word(), volume, 0..3);
     (any::<(u32, u64)>(), revisions, volumes).prop_map(|((app, generation), revisions, volumes)| {
@@ -434,7 +434,8 @@ proptest! {
 fn the_last_backup_and_successors_are_restored() {
     let backup = bellows_core::model::volumes::LastBackup { at: Timestamp(7), volumes: ["a/b".to_owned()].into() };
     let folder = volume::StoppedFolder { app: AppId(3), path: "/data".to_owned() };
-    let unsaved = UnsavedFolder { folder, size: Bytes(5), revision: RevisionNumber(3) };
+    let unsaved =
+        UnsavedFolder { folder, size: Bytes(5), revision: RevisionNumber(3), spared: Some((Default::default(), 2)) };
     let with_backup =
         Model { last_backup: Some(backup), unsaved_folders: [("a/c".to_owned(), unsaved)].into(), ..Model::default() };
     let mut service = bellows_types::AppSpec::default();

@@ -65,7 +65,7 @@ fn a_volume_is_not_used_before_it_has_the_files_and_gets_them_from_a_removed_app
     let export = cluster.core.view().plan_export(&[key.clone()].into()).map(drop);
     assert!(export.is_err_and(|why| why.to_string().contains("bellows restart wiki")));
     assert!(cluster.core.view().volumes()[0].has_data, "a backup must not leave it out");
-    let restore = Request::RestoreVolume { key, node: None, size: Bytes(1 << 30), upload: 1, is_backup: true };
+    let restore = Request::RestoreVolume { key, node: None, size: Bytes(1 << 30), upload: 1 };
     refuse(&mut cluster, restore, "bellows restart wiki");
     let mut shared = stored(&cluster, "wiki");
     shared.template.main.mounts.volumes[0].shared = true;
@@ -315,4 +315,23 @@ fn a_stored_app_that_only_a_command_has_enlarged_gets_its_volume_when_it_has_one
         deploy(&mut cluster, revise("wiki", None));
         assert!(matches!(create_volume(&mut cluster), (node, Some(_)) if node == home));
     }
+}
+
+#[test]
+fn a_stored_app_gets_its_volume_as_soon_as_its_process_has_started_anew() {
+    let mut cluster = before_the_upgrade();
+    deploy(&mut cluster, apply(app("wiki", 1)));
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    complete(&mut cluster, "wiki");
+    cluster.elect_leader();
+    cluster.run(A_WHILE);
+    assert_eq!((cluster.running(cluster.app("wiki")).len(), cluster.tasks.len()), (1, 0));
+
+    // Its agent has restarted it after a reboot, while no controller answered.
+    let replicas = cluster.agents.values_mut().flat_map(|agent| agent.replicas.values_mut());
+    replicas.for_each(|replica| replica.report.attempt += 1);
+    cluster.elect_leader();
+    cluster.run(A_WHILE);
+    assert!(create_volume(&mut cluster).1.is_some());
+    assert_eq!(cluster.running(cluster.app("wiki")).len(), 1);
 }

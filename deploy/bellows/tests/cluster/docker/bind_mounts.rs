@@ -208,6 +208,7 @@ fn no_change_of_the_mounts_hides_what_a_service_has_written() {
     for step in ["project stop shop", "volume restore shop--dir-app app.zst", "project start shop"] {
         project.must(step);
     }
+    cli.fails(&["orphan", "adopt", "replaced/default/shop--dir-app"], "`bellows project stop shop`");
 
     // A folder that has lost its last file is still a source.
     write_file(split);
