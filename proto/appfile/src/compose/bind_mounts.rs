@@ -11,7 +11,6 @@ use bellows_types::shell::shell_word;
 use super::dockerfile::{context_folder, is_copied_to};
 use super::draft::{AppDraft, overlapping, paths_within};
 use super::ignore_files::{self, GitState};
-use super::lifecycle::runs_to_completion;
 use super::mounts::container_path;
 use super::tree::{ComposeResult, Tree};
 use super::values::{boolean, is_set};
@@ -90,12 +89,11 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
             refuse_built_database(draft, mount, source)?;
         }
         let translation = volume_or(VolumeFiles::InImage, BindTranslation::LeftOut(IN_IMAGE));
-        let is_lost = is_writable && matches!(translation, BindTranslation::LeftOut(_));
-        if is_lost && !runs_to_completion(draft)? {
+        if is_writable && matches!(translation, BindTranslation::LeftOut(_)) {
             return mount.refuse(
-                "with `x-bellows` or several replicas, what the service writes there would be lost. For one replica, add \
-                 `like_docker: {}` under `x-bellows` to keep it. Otherwise put the data into a named volume, and add \
-                 `:ro` to this mount or remove it",
+                "with `x-bellows` or several replicas, what the service writes there would be lost. Put the data into a \
+                 named volume, and add `:ro` to this mount or remove it. A service that is no job and has one replica \
+                 keeps it with `like_docker: {}` under `x-bellows`",
             );
         }
         return Ok(translation);

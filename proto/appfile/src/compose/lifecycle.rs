@@ -176,7 +176,7 @@ pub fn restart_policy(restart: &Tree) -> ComposeResult<RestartPolicy> {
     }
 }
 
-pub fn runs_to_completion(AppDraft { service, project, name, .. }: &AppDraft<'_>) -> ComposeResult<bool> {
+fn runs_to_completion(AppDraft { service, project, name, .. }: &AppDraft<'_>) -> ComposeResult<bool> {
     let mode = service.read("deploy.mode", |mode| match mode.text()? {
         "global" | "global-job" => {
             mode.refuse("there is no global mode; use `replicas` with `max_replicas_per_node: 1`")

@@ -21,6 +21,7 @@ fn needs_that_cannot_be_met_are_named() {
                 &["the project's secrets"],
             ),
             ("build: app\n    volumes: ['./app:/app']\n    scale: 2", &["would be lost"]),
+            ("build: app\n    volumes: ['./app:/app']\n    x-bellows: {schedule: '0 3 * * *'}", &["would be lost"]),
         ],
     );
 }
