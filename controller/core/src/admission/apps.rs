@@ -289,6 +289,7 @@ fn release(
         app.notices.extend(super::rollouts::skipped_canary(view, &app.spec));
         app.notices.extend(frozen_with_volume(&app.spec));
         app.notices.extend(projects::dropped_volumes(view, &app.spec));
+        app.notices.extend(projects::covered_volumes(view, &app.spec));
         app.notices.extend(projects::unchanged_sizes(view, &app.spec));
         app.notices.extend(signals::missing_reader(view, &app.spec));
     }

@@ -25,7 +25,7 @@ pub(super) fn hidden_files(
     replaced_volume(before, spec).or_else(|| {
         volume_keys(before).zip(before.volumes()).filter(has_data).find_map(|(key, old)| {
             let renamed = renamed_folder(model, spec, &key, old).filter(|_| !wanted.contains(&key));
-            renamed.or_else(|| split_folder(model, spec, old)).or_else(|| merged_folder(spec, old))
+            merged_folder(spec, old).or(renamed).or_else(|| split_folder(model, spec, old))
         })
     })
 }
@@ -140,7 +140,13 @@ pub(super) fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String
 
 /// Finds a new volume in place of that of a bind mount. Under Docker, a renamed folder has what the service wrote there.
 fn renamed_folder(model: &Model, spec: &AppSpec, old_key: &str, old: &VolumeMount) -> Option<String> {
-    let (key, new) = volume_keys(spec).zip(spec.volumes()).find(|(_, new)| new.path == old.path)?;
+    let mounts = || volume_keys(spec).zip(spec.volumes());
+    // Its path may have been renamed with it.
+    let is_unmounted = spec.template.main.mounts.paths().iter().all(|(_, path)| *path != old.path);
+    let is_new_folder = |(key, new): &(String, &VolumeMount)| {
+        is_unmounted && !new.read_only && is_for_folder(spec, new) && !model.volumes.contains_key(key)
+    };
+    let (key, new) = mounts().find(|(_, new)| new.path == old.path).or_else(|| mounts().find(is_new_folder))?;
     let (name, path, node) = (&old.name, &old.path, node_flag(model, spec, old));
     let (from, to) = (key_in_command(old_key), key_in_command(&key));
     (!model.volumes.contains_key(&key)).then(|| {

@@ -150,7 +150,7 @@ fn check_not_replaced(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> R
     let VolumeMount { name, path, .. } = earlier;
     Err(Refusal::Conflict(format!(
         "the data of {path} is in volume {name}, and the new volume {} would start without it. To keep the data, mount a \
-         volume with `name: {name}` at {path}. To start empty, first run `bellows volume fill {} FOLDER{}` with an empty folder",
+         volume with `name: {name}` at {path}, and give it its present `size`. To start empty, first run `bellows volume fill {} FOLDER{}` with an empty folder",
         mount.name,
         key_in_command(&key),
         node_flag(model, spec, earlier),

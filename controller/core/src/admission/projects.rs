@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::Scale;
-use bellows_types::app::mounts::{OnNewImage, VolumeMount};
+use bellows_types::app::mounts::{OnNewImage, VolumeMount, is_within};
 use bellows_types::reason::count;
 use bellows_types::{AppId, AppSpec, Bytes, NodeId};
 
@@ -196,6 +196,20 @@ pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
     dropped.filter(|old| !is_replaced(old)).map(notice).collect()
 }
 
+/// Returns a notice for each new mount that hides a part of one of the app's volumes, as it would under Docker.
+pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
+    let Some(before) = view.model.app_named(spec).map(|app| &app.current.spec) else { return Vec::new() };
+    let is_new = |new: &&VolumeMount| {
+        spec.template.main.mounts.has_source(new) && before.volumes().iter().all(|old| old.path != new.path)
+    };
+    let notice = |VolumeMount { path, .. }: &VolumeMount| {
+        let around = before.volumes().iter().filter(|old| !old.read_only && is_within(path, &old.path));
+        let name = &around.max_by_key(|old| old.path.len())?.name;
+        Some(format!("the new mount hides what volume {name} has at {path}; those files are back if you remove it"))
+    };
+    spec.volumes().iter().filter(is_new).filter_map(notice).collect()
+}
+
 /// Returns a notice for each volume that only the pruned apps have used. A renamed service gets a new one for a `VOLUME`.
 pub(super) fn left_volumes(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeSet<AppId>) -> Vec<String> {
     let pruned = removed.iter().filter_map(|id| view.model.apps.get(id)).map(|app| &app.current.spec);
@@ -206,7 +220,7 @@ pub(super) fn left_volumes(view: &ClusterView<'_>, specs: &[&AppSpec], removed: 
     let notice = |VolumeMount { name, path, .. }: &VolumeMount| {
         format!(
             "volume {name} of a removed app is kept with its data; if that app was renamed, mount a volume with \
-             `name: {name}` at {path}"
+             `name: {name}` at {path}, and give it its present `size`"
         )
     };
     mounts.into_iter().filter(|(key, _)| is_left(key)).map(|(_, mount)| notice(mount)).collect()

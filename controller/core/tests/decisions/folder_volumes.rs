@@ -368,12 +368,27 @@ fn a_removed_service_is_checked_as_if_it_still_ran() {
     let mut renamed = with_copy(0o755);
     let mount = VolumeMount { name: "shop--dir-www".to_owned(), path: "/site".to_owned(), ..Default::default() };
     renamed.add_volume(mount, Bytes(1 << 30));
+    let moved = renamed.clone().with_template(|template| {
+        template.main.mounts.volumes[0].path = "/www".to_owned();
+        template.main.mounts.files[0].path = "/www".to_owned();
+    });
     let scaled = with_copy(0o755).with_template(|template| template.like_docker = None);
-    for spec in [renamed, scaled.clone()] {
+    for spec in [renamed, moved, scaled.clone()] {
         let outcome = format!("{:?}", cluster.request(apply(spec)));
         assert!(outcome.contains("shop--dir-site") && outcome.contains("was removed"), "{outcome}");
     }
     change(&mut cluster, Request::RemoveVolume { key: "default/shop--dir-site".to_owned() });
     assert_eq!(cluster.core.model().removed_services, []);
     cluster.accept(apply(scaled));
+}
+
+#[test]
+fn a_folder_that_is_mounted_into_a_volume_names_what_it_hides() {
+    let mut cluster = at_level(LATEST);
+    let mut inner = with_volumes(with_copy(0o755), &["/html", "/html/themes"]);
+    inner.template.main.mounts.files[0].path = "/html/themes".to_owned();
+    change(&mut cluster, apply(with_volumes(with_copy(0o755), &["/html"])));
+    create_volume(&mut cluster);
+    let notice = crate::rollbacks::notices(&mut cluster, apply(inner));
+    assert!(notice.contains("hides what volume html has at /html/themes"), "{notice}");
 }
