@@ -19,7 +19,7 @@ pub(super) struct PreparedVolume<'a> {
     pub volume: &'a VolumeMount,
     pub app: &'a AppSpec,
     pub images: &'a Images,
-    /// The revision has never worked, so its launch may fail without stopping the app.
+    /// The revision is not known to work, so its launch may fail without stopping the app.
     pub is_untried: bool,
 }
 

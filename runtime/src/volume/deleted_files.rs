@@ -15,6 +15,8 @@ use super::populate::path_of;
 use super::source_files::{provide_folders, random_word};
 
 const PREFIX: &str = ".bellows-deleted-";
+/// No update removes such a folder.
+const LASTING_PREFIX: &str = ".bellows-kept-";
 const KEPT_FOR: Duration = Duration::from_hours(30 * 24);
 
 /// The folder of one update, which is created with its first file.
@@ -26,6 +28,10 @@ pub(super) struct DeletedFiles<'a> {
 impl<'a> DeletedFiles<'a> {
     pub fn new(root: &'a OwnedFd) -> Self {
         Self { root, name: format!("{PREFIX}{}", random_word()) }
+    }
+
+    pub fn lasting(root: &'a OwnedFd) -> Self {
+        Self { root, name: format!("{LASTING_PREFIX}{}", random_word()) }
     }
 
     /// Moves the entry `name` of the folder `parent`, which is at `above` in the volume.

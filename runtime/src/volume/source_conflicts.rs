@@ -32,6 +32,8 @@ pub(super) enum Verdict {
     Leave,
     /// The volume's version stays, and counts as a file that a container has created.
     LeaveToContainer,
+    /// As `LeaveToContainer`, by the author's choice. For a file that git ignores, that choice lasts.
+    Keep,
     Conflict,
 }
 
@@ -100,8 +102,8 @@ pub(super) fn judge(write: &PlannedWrite<'_>, found: &str, ignored: &IgnoredPath
         return Verdict::Leave;
     } else if found == content && is_new {
         return if found == FOLDER { Verdict::Leave } else { Verdict::LeaveToContainer };
-    } else if found != ABSENT && !is_untouched && was_created && ignored.is_product(path, found == FOLDER) {
-        return Verdict::LeaveToContainer;
+    } else if found != ABSENT && old.was_kept && ignored.is_product(path, found == FOLDER) {
+        return if rule == ConflictRule::Replace { Verdict::Replace } else { Verdict::Keep };
     } else if found == ABSENT || found == content || (is_untouched && !(was_created && is_ignored)) {
         return Verdict::Write;
     }
@@ -112,7 +114,8 @@ pub(super) fn judge(write: &PlannedWrite<'_>, found: &str, ignored: &IgnoredPath
         // The release that is rolled back has added it before its author has committed it.
         ConflictRule::Restore if is_untouched && !was_created && !is_ignored => Verdict::Write,
         ConflictRule::Restore if old.has_replaced && !was_created => Verdict::Replace,
-        ConflictRule::Restore | ConflictRule::Keep => Verdict::LeaveToContainer,
+        ConflictRule::Restore => Verdict::LeaveToContainer,
+        ConflictRule::Keep => Verdict::Keep,
     }
 }
 
@@ -120,7 +123,7 @@ pub(super) fn judge(write: &PlannedWrite<'_>, found: &str, ignored: &IgnoredPath
 pub(super) fn kept_folders(writes: &[(PlannedWrite<'_>, Verdict)]) -> BTreeSet<PathBuf> {
     let deletions = || writes.iter().filter(|(write, _)| write.content == ABSENT);
     let deleted: BTreeSet<&Path> = deletions().map(|(write, _)| Path::new(&write.path)).collect();
-    let kept = deletions().filter(|(_, verdict)| *verdict == Verdict::LeaveToContainer);
+    let kept = deletions().filter(|(_, verdict)| matches!(verdict, Verdict::LeaveToContainer | Verdict::Keep));
     let tops = kept
         .filter_map(|(write, _)| Path::new(&write.path).ancestors().take_while(|path| deleted.contains(path)).last());
     tops.map(Path::to_owned).collect()
@@ -128,7 +131,7 @@ pub(super) fn kept_folders(writes: &[(PlannedWrite<'_>, Verdict)]) -> BTreeSet<P
 
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{Conflict, Leave, LeaveToContainer, Replace, Write};
+    use super::Verdict::{Conflict, Keep, Leave, LeaveToContainer, Replace, Write};
     use super::*;
     use crate::volume::source_manifest::WrittenEntry;
 
@@ -140,11 +143,8 @@ mod tests {
         let old = WrittenEntry { content: last.to_owned(), is_of_container, ..WrittenEntry::default() };
         let write = PlannedWrite { entry: None, path: "sub/file".to_owned(), content: new.to_owned(), old };
         let verdict = |rule| judge(&write, found, &ignored, rule);
-        let chosen = if verdict(ConflictRule::Stop) == Conflict {
-            [LeaveToContainer, Replace]
-        } else {
-            [verdict(ConflictRule::Stop); 2]
-        };
+        let chosen =
+            if verdict(ConflictRule::Stop) == Conflict { [Keep, Replace] } else { [verdict(ConflictRule::Stop); 2] };
         assert_eq!([ConflictRule::Keep, ConflictRule::Replace].map(verdict), chosen, "a choice decides only conflicts");
         [ConflictRule::Stop, ConflictRule::Restore].map(verdict)
     }
@@ -169,8 +169,8 @@ mod tests {
             (TRACKED, ["own", "new", "own"], true, [Write; 2]),
             (TRACKED, ["own", ABSENT, "own"], true, [Conflict, LeaveToContainer]),
             (IGNORED, ["old", "new", "old"], false, [Write; 2]),
-            (IGNORED, [ABSENT, "new", "own"], false, [LeaveToContainer; 2]),
-            (IGNORED, ["old", "new", "own"], true, [LeaveToContainer; 2]),
+            (IGNORED, [ABSENT, "new", "own"], false, [Conflict, LeaveToContainer]),
+            (IGNORED, ["old", "new", "own"], true, [Conflict, LeaveToContainer]),
             (IGNORED, ["own", "new", "own"], true, [Conflict, LeaveToContainer]),
             (IGNORED, ["old", "new", "own"], false, [Conflict, LeaveToContainer]),
             (ALL_IGNORED, ["old", "new", "old"], false, [Write; 2]),

@@ -78,10 +78,10 @@ impl OpenVolume {
 
         let judged = self.judge_all(writes, &before, &ignored, update.rule)?;
         judged.iter().for_each(|(write, verdict)| manifest.note(write, *verdict));
-        let conflicts = judged.iter().filter(|(_, verdict)| *verdict == Verdict::Conflict);
-        let conflicts: BTreeSet<String> = conflicts.map(|(write, _)| write.path.clone()).collect();
-        if !conflicts.is_empty() {
-            return Ok(Vec::from_iter(conflicts));
+        if judged.iter().any(|(_, verdict)| *verdict == Verdict::Conflict) {
+            // `Replace` would also undo the earlier choices.
+            let open = judged.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Conflict | Verdict::Keep));
+            return Ok(Vec::from_iter(BTreeSet::from_iter(open.map(|(write, _)| write.path.clone()))));
         }
         let kept = kept_folders(&judged);
         let is_accepted = |(write, verdict): &(PlannedWrite<'_>, Verdict)| {
@@ -95,7 +95,7 @@ impl OpenVolume {
             before.announce(&accepted, app);
             self.write_manifest(&name, &before)?;
             accepted.iter().try_for_each(|write| self.set_database_aside(&write.path, &before))?;
-            self.perform(&accepted)?;
+            self.perform(&accepted, update.rule)?;
         }
         self.complete_update(&name, &manifest, &id).map(|()| Vec::new())
     }
@@ -224,12 +224,15 @@ impl OpenVolume {
     }
 
     /// The files that earlier updates have deleted give way if the source does not fit beside them.
-    fn perform(&self, writes: &[PlannedWrite<'_>]) -> io::Result<()> {
+    fn perform(&self, writes: &[PlannedWrite<'_>], rule: ConflictRule) -> io::Result<()> {
         let deleted = DeletedFiles::new(&self.root);
+        let lasting = DeletedFiles::lasting(&self.root);
         deleted.remove_expired()?;
         for write in writes {
+            // A rollback asks nobody before it takes away what may be the only copy.
+            let folder = if rule == ConflictRule::Restore && write.old.was_untracked { &lasting } else { &deleted };
             let attempt =
-                || write.entry.as_ref().map_or_else(|| self.delete(write, &deleted), |one| self.write(one, write));
+                || write.entry.as_ref().map_or_else(|| self.delete(write, folder), |one| self.write(one, write));
             let done = attempt().or_else(|error| match error.kind() {
                 io::ErrorKind::StorageFull => deleted.remove_earlier().and_then(|()| attempt()),
                 _ => Err(error),

@@ -36,6 +36,9 @@ pub(super) struct WrittenEntry {
     /// The last write has replaced the version of a container, by the author's choice.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_replaced: bool,
+    /// The author has chosen the container's version, and no update has written the file since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_kept: bool,
     /// Git did not track it when a source last had it. Another checkout then lacks it, and may not know of it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_untracked: bool,
@@ -111,9 +114,14 @@ impl Manifest {
         match verdict {
             Verdict::Write | Verdict::Replace => {
                 entry.is_of_container = false;
+                entry.was_kept = false;
                 entry.has_replaced = verdict == Verdict::Replace;
             }
             Verdict::LeaveToContainer => entry.is_of_container = true,
+            Verdict::Keep => {
+                entry.is_of_container = true;
+                entry.was_kept = true;
+            }
             Verdict::Leave | Verdict::Conflict => {}
         }
     }

@@ -111,7 +111,7 @@ pub(super) fn revise(
             revised(ctx, other, earlier, true, folders)
         });
         own.notices.push(match restored.map(|restored| all.push(restored)) {
-            Ok(()) => format!("app {name} mounts the same folder, and restarts with its earlier files"),
+            Ok(()) => format!("app {name} mounts the same folder, and restarts with that folder's earlier source. If that is its image, it starts without its files outside volumes"),
             Err(refusal) => {
                 format!("app {name} mounts the same folder, and may write its newer files again: {refusal}")
             }

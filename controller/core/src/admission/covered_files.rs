@@ -74,7 +74,7 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec]) -> Result<(), Re
     Err(Refusal::Conflict(format!(
         "the new volume {} would hide what the services have written to {}.\n  \
          if they write nothing there that they need: add `:ro` to these mounts\n  \
-         to take the files along: let them run but stop writing there, run `{}`, and apply the file",
+         to take the files along: let them run but stop writing there, run `{}`, and apply the file without `--build`",
         mount.name,
         mount.path,
         fill_command(&key, &sources.join(" "), spec.volume_size(&mount.name), &format!(" --node {node}")),

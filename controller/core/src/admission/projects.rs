@@ -196,16 +196,25 @@ pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
     dropped.filter(|old| !is_replaced(old)).map(notice).collect()
 }
 
-/// Returns a notice for each new mount that hides a part of one of the app's volumes, as it would under Docker.
+/// Returns a notice for each new mount that hides files of the app, as it would under Docker.
 pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
     let Some(before) = view.model.app_named(spec).map(|app| &app.current.spec) else { return Vec::new() };
     let is_new = |new: &&VolumeMount| {
-        spec.template.main.mounts.has_source(new) && before.volumes().iter().all(|old| old.path != new.path)
+        let is_filled = spec.template.main.mounts.files.iter().any(|file| file.path == new.path);
+        (is_filled || new.shared)
+            && new.on_new_image != OnNewImage::Update
+            && before.volumes().iter().all(|old| old.path != new.path)
     };
     let notice = |VolumeMount { path, .. }: &VolumeMount| {
         let around = before.volumes().iter().filter(|old| !old.read_only && is_within(path, &old.path));
-        let name = &around.max_by_key(|old| old.path.len())?.name;
-        Some(format!("the new mount hides what volume {name} has at {path}; those files are back if you remove it"))
+        match around.max_by_key(|old| old.path.len()) {
+            Some(VolumeMount { name, .. }) => {
+                Some(format!("the new mount hides what volume {name} has at {path}; those files are back if you remove it"))
+            }
+            None => (before.has_layer_of(spec) && !before.declares_folder(path)).then(|| {
+                format!("the new mount hides what the service may have written to {path}; until its next new image or environment, those files are back if you remove it")
+            }),
+        }
     };
     spec.volumes().iter().filter(is_new).filter_map(notice).collect()
 }

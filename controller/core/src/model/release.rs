@@ -151,16 +151,25 @@ impl App {
         self.wanted <= 1 && self.last_good.as_ref().is_some_and(is_restart)
     }
 
-    /// Returns whether a volume follows a source in this revision, and the revision has never worked.
+    /// Returns whether a volume follows a source in this revision, and the revision is not known to work.
     ///
     /// Only then may a conflict with the app's own files fail a launch: the last good revision returns, or there is none.
     pub fn has_untried_source(&self, number: RevisionNumber) -> bool {
         let current = &self.current;
-        let has_worked = |old: &&Revision| old.proven && old.spec.runs_same(&current.spec);
         current.spec.template.main.mounts.has_any_source()
             && current.runs_like(number)
             && (self.last_good.is_none() || self.fallback().is_some())
-            && !self.history().iter().any(has_worked)
+    }
+
+    /// Returns whether a revision that writes a source into a volume counts as proven because it has worked before.
+    ///
+    /// The volume has changed since, so only a rollback does. An `apply` of earlier files is checked like any other.
+    pub(super) fn trusts_source(&self, next: &AppSpec, is_rollback: bool) -> Option<bool> {
+        let mounts = &next.template.main.mounts;
+        let writes = mounts.volumes.iter().any(|volume| !volume.read_only && mounts.has_source(volume));
+        let is_return = writes && self.active_specs().all(|spec| !spec.runs_same(next));
+        let has_worked = is_return && self.history().iter().any(|old| old.proven && old.spec.runs_same(next));
+        has_worked.then(|| is_rollback && !self.may_hide_files_of(next))
     }
 
     /// Takes over what is known of an earlier revision that runs the same program.

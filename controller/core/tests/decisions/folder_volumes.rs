@@ -40,12 +40,13 @@ fn may_fail(cluster: &TestCluster) -> bool {
 }
 
 #[test]
-fn a_conflict_may_stop_only_a_revision_that_has_never_worked() {
+fn a_conflict_may_stop_each_apply_but_no_restart_or_rollback() {
     let mut cluster = at_level(LATEST);
     change(&mut cluster, apply(with_volume(0o755, OnConflict::Stop)));
     create_volume(&mut cluster);
     assert!(may_fail(&cluster));
-    for mode in [0o750, 0o700] {
+    // Two of them return to an earlier source.
+    for mode in [0o750, 0o700, 0o750, 0o755, 0o711] {
         change(&mut cluster, apply(with_volume(mode, OnConflict::Stop)));
         assert!(may_fail(&cluster), "{mode:o}");
     }

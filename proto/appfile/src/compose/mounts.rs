@@ -195,7 +195,7 @@ fn add_volume_files(
         VolumeFiles::None => return Ok(()),
         VolumeFiles::Copy => add_copy(draft, mount, &source, path),
         VolumeFiles::InImage => {
-            let text = "gets its files from the built image, so it lacks what .dockerignore lists, and only `apply --build` brings changes; `bellows cp` adds other files";
+            let text = "gets its files from the built image, so it lacks what .dockerignore lists, and only `apply --build` brings changes, which deletes the files outside volumes as under Docker; `bellows cp` adds other files";
             draft.findings.note_with(Consequence::Data, mount, &draft.project.shown(&source), text);
             volume.set_default("on_new_image", "update");
         }

@@ -78,7 +78,7 @@ impl Application<'_> {
         let Some(id) = self.model.app_named(spec).map(|app| app.id) else {
             return self.create_app(spec, digest, expected);
         };
-        let outcome = self.change_app(id, spec, digest, expected)?;
+        let outcome = self.change_app(id, spec, digest, expected, is_rollback)?;
         if is_rollback {
             self.model.keep_restored_image(id);
         }
@@ -141,14 +141,22 @@ impl Application<'_> {
         spec: &AppSpec,
         digest: SpecDigest,
         expected: Option<Generation>,
+        is_rollback: bool,
     ) -> Result<Outcome, Refusal> {
         let app = self.app(id);
         check_generation(&spec.name, app.generation, expected)?;
-        Ok(self.release(id, spec, digest, app.next_revision()))
+        Ok(self.release(id, spec, digest, app.next_revision(), is_rollback))
     }
 
     /// Gives an app this spec, under this number if it is another one.
-    pub(super) fn release(&mut self, id: AppId, spec: &AppSpec, digest: SpecDigest, number: RevisionNumber) -> Outcome {
+    pub(super) fn release(
+        &mut self,
+        id: AppId,
+        spec: &AppSpec,
+        digest: SpecDigest,
+        number: RevisionNumber,
+        is_rollback: bool,
+    ) -> Outcome {
         let app = self.app(id);
         if app.is_as_declared(spec) {
             return Outcome::App { app: id, generation: app.generation, changed: false };
@@ -158,7 +166,7 @@ impl Application<'_> {
         let same_program = app.current.spec.runs_same(spec);
         let mut next = (!same_spec).then(|| app.inherit(self.revision(spec, digest, number)));
         if let Some(next) = next.as_mut().filter(|_| self.model.group.stores_new_data()) {
-            next.proven |= app.restarts_in_layer(spec);
+            next.proven = app.trusts_source(spec, is_rollback).unwrap_or(next.proven) || app.restarts_in_layer(spec);
         }
         let recounted = wanted != app.wanted || app.current.spec.scale != spec.scale;
         let counted = recounted.then(|| self.count_record(count_reason(&spec.scale, Some(app.wanted), wanted)));

@@ -14,7 +14,7 @@ impl Application<'_> {
                 let Some(good) = on_trial.and_then(App::fallback).cloned() else { return Ok(()) };
                 let text = format!("revision {revision} did not work in time; back to revision {}", good.number);
                 self.audit(EventKind::AppChanged, Some(*app), None, "rolled_back", text);
-                self.change_app(*app, &good.spec, good.digest, None)?;
+                self.change_app(*app, &good.spec, good.digest, None, true)?;
             }
             RetiredChange::SetVolumes { volumes, description } => {
                 for (key, volume) in volumes {

@@ -120,7 +120,7 @@ impl Application<'_> {
         if let Some(known) = self.model.app_named(spec) {
             let is_free = known.id == *id && *number > known.current.number;
             let (id, number) = (known.id, if is_free { *number } else { known.next_revision() });
-            let outcome = self.release(id, spec, digest, number);
+            let outcome = self.release(id, spec, digest, number, false);
             // It runs already, so it needs no trial.
             self.record_good(id, number);
             let skipped = self.skipped_after_adopted(number);

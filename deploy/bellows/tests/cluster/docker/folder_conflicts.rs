@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::folder_updates::stopped_rollout;
+use super::folder_updates::{stopped_rollout, track};
 use crate::builds::BuildProject;
 use crate::support::machine;
 use crate::together::shell;
@@ -61,5 +61,37 @@ fn a_choice_decides_no_conflict_of_a_restore_or_a_rollback() {
     assert_eq!(in_site(&project, "echo -n own >two"), "");
     project.must("rollback shop-web --to 2 --wait");
     assert_eq!(in_site(&project, "busybox cat two"), "own");
+    project.cluster.end();
+}
+
+#[test]
+fn an_earlier_source_deletes_no_upload_and_a_rollback_keeps_it_for_good() {
+    let project = applied(&["page"]);
+    project.write("site/photo", "only");
+    project.must("apply -f . --wait");
+    project.must("rollback shop-web --wait");
+    assert_eq!(in_site(&project, "echo *; busybox cat .bellows-kept-*/photo.deleted"), "page\nonly");
+
+    project.must("apply -f . --wait");
+    fs::remove_file(project.path("site/photo")).expect("ours");
+    assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "photo""#));
+    project.cluster.end();
+}
+
+#[test]
+fn the_edit_of_an_ignored_file_that_the_service_has_created_needs_one_choice() {
+    let project = applied(&["page"]);
+    project.write(".gitignore", "settings\n");
+    track(&project, "site");
+    assert_eq!(in_site(&project, "echo -n own >settings"), "");
+    project.write("site/settings", "first");
+    assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "settings""#));
+    for (content, option, expected) in
+        [("first", " --on-conflict keep", "own"), ("second", "", "own"), ("third", " --on-conflict replace", "third")]
+    {
+        project.write("site/settings", content);
+        project.must(&format!("apply -f . --wait{option}"));
+        assert_eq!(in_site(&project, "busybox cat settings"), expected);
+    }
     project.cluster.end();
 }

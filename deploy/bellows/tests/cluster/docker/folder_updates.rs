@@ -20,7 +20,7 @@ pub(super) fn stopped_rollout(project: &BuildProject, app: &str) -> String {
 }
 
 /// Makes the project a repository that has the folder's files.
-fn track(project: &BuildProject, folder: &str) {
+pub(super) fn track(project: &BuildProject, folder: &str) {
     for arguments in [["init", "-q"], ["add", folder]] {
         let status = std::process::Command::new("git").args(arguments).current_dir(project.path(".")).status();
         assert!(status.expect("git is installed").success());
@@ -164,9 +164,9 @@ fn the_files_of_a_local_run_overwrite_none_of_the_service() {
     project.must("apply -f . --wait");
     assert_eq!(shell(cli, "shop-web", "echo -n live- >/state/rows; echo -n live >/plugins/a.cache"), "");
 
-    for content in ["first-", "local-"] {
+    for (content, option) in [("first-", " --on-conflict keep"), ("local-", "")] {
         ["plugins/a", "plugins/a.cache", "plugins/a.cache-wal"].iter().for_each(|name| project.write(name, content));
-        project.must("apply -f . --wait");
+        project.must(&format!("apply -f . --wait{option}"));
     }
     project.write("state/rows", "local");
     assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "rows""#));
