@@ -203,7 +203,7 @@ pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
         let is_filled = spec.template.main.mounts.files.iter().any(|file| file.path == new.path);
         (is_filled || new.shared)
             && new.on_new_image != OnNewImage::Update
-            && before.volumes().iter().all(|old| old.path != new.path)
+            && before.template.main.mounts.paths().iter().all(|(_, path)| *path != new.path)
     };
     let notice = |VolumeMount { path, .. }: &VolumeMount| {
         let around = before.volumes().iter().filter(|old| !old.read_only && is_within(path, &old.path));

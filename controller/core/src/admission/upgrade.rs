@@ -33,7 +33,7 @@ pub fn require_latest(model: &Model, what: &str) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(Refusal::Conflict(format!(
-        "{what} needs version 0.5 on all servers; finish the upgrade, and remove `--feature-level` from the controllers"
+        "{what} needs version 0.5 on all servers; finish the upgrade, and remove `--feature-level` from controllers that have it"
     )))
 }
 

@@ -5,7 +5,7 @@ use super::project::ProjectModel;
 use super::tree::{Tree, TreeValue};
 
 const OF_EVERY_SERVICE: &str = "unlike under Docker, a new replica starts before the old one stops unless it has a volume; \
-    files outside of volumes are lost with their node; \
+    files outside of volumes are in no backup, and are lost with their node; \
     a closed port that is not declared accepts connections; programs get no privileges by sudo, no raw sockets, \
     no /.dockerenv and no /etc/mtab; a missing working folder belongs to the user";
 

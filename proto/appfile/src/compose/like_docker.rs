@@ -5,6 +5,7 @@
 use bellows_types::app::{RestartPolicy, bounds};
 
 use super::draft::{AppDraft, has_one_replica, is_job};
+use super::findings::Consequence;
 use super::lifecycle::{duration, restart_key, restart_policy};
 use super::resources::positive;
 use super::tree::{ComposeResult, EXTENSION, Tree};
@@ -90,6 +91,9 @@ fn note_other_rules(AppDraft { service, findings, app, .. }: &mut AppDraft<'_>) 
         findings
             .no_effect(check, "with `x-bellows` or several replicas, the image's HEALTHCHECK is not run; add `test`");
     }
+    let text = "with `x-bellows` or several replicas, each stop, restart and rollout deletes the files outside of volumes; \
+        one replica without a `policy` keeps them with `like_docker: {}` under `x-bellows`";
+    findings.note_with(Consequence::Data, service, "", text);
     if !service.has(EXTENSION) {
         let text =
             "its replicas have one address, and get requests only while the first port is open and the check passes";

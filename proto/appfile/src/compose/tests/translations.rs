@@ -54,7 +54,8 @@ fn mounts_keep_data_or_say_that_they_do_not() {
             ("volumes: ['./conf:/etc/conf/:ro']", &["from: conf", "!volumes[0]"]),
             ("volumes: ['./conf:/etc/conf']", &["from: conf", "name: shop--dir-conf", "!is read-only"]),
             ("volumes: ['./conf:/data']", &["from: conf", "name: shop--dir-conf", "!private"]),
-            ("volumes: ['.:/code:ro']", &["private: true"]),
+            ("volumes: ['.:/code:ro']", &["private: true", "!each stop"]),
+            ("x-bellows: {priority: 1}", &["each stop, restart and rollout deletes the files"]),
             ("volumes: ['./conf:/etc/conf']\n    scale: 2", &["is read-only", "!\nvolumes"]),
             (
                 "volumes: ['./data:/a', './empty:/b', /c]",
