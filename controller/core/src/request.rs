@@ -178,6 +178,8 @@ pub enum Request {
         size: Bytes,
         /// Names the client's stream in `StagedData::Upload`.
         upload: u64,
+        /// The upload is an earlier state of the volume, and no local folder.
+        is_backup: bool,
     },
     /// As `RestoreVolume`, but only if the volume's node was removed. It goes to the successor of that node.
     RestoreStrandedVolume {

@@ -166,8 +166,8 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         Request::RemoveSecret { key } => secrets::remove(view, key)?.into(),
         Request::RotateKey => start(view, Work::KeyRotation).into(),
         Request::MoveVolume { key, node } => move_volume(view, &key, node)?,
-        Request::RestoreVolume { key, node, size, upload } => {
-            transfers::plan_restore(view, &key, find_optional_node(model, node)?, size, upload)?.into()
+        Request::RestoreVolume { key, node, size, upload, is_backup } => {
+            transfers::plan_restore(view, &key, find_optional_node(model, node)?, size, upload, is_backup)?.into()
         }
         Request::RestoreStrandedVolume { key, size, upload } => plan_stranded(view, &key, size, upload)?.into(),
         Request::RecordBackup { volumes } => Change::RecordBackup { volumes }.into(),

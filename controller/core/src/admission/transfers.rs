@@ -94,9 +94,13 @@ pub(super) fn plan_restore(
     node: Option<NodeId>,
     size: Bytes,
     upload: u64,
+    is_backup: bool,
 ) -> Result<OperationStart, Refusal> {
     check_replaceable(view, key)?;
-    require_stopped_writers(view, key)?;
+    // A fill may read from the running app.
+    if is_backup {
+        require_stopped_writers(view, key)?;
+    }
     let own = view.model.volumes.get(key).copied().unwrap_or_default();
     let size = size.max(own.size);
     let refuse = |problem| Refusal::Conflict(format!("volume {key} cannot be restored: {problem}"));

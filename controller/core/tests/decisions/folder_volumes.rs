@@ -228,8 +228,13 @@ fn one_of_two_volumes_is_not_restored_while_their_app_can_wake() {
         change(&mut cluster, apply(spec.clone()));
         create_volume(&mut cluster);
     }
-    let restore =
-        || Request::RestoreVolume { key: "default/rows".to_owned(), node: None, size: Bytes(1 << 30), upload: 1 };
+    let restore = || Request::RestoreVolume {
+        key: "default/rows".to_owned(),
+        node: None,
+        size: Bytes(1 << 30),
+        upload: 1,
+        is_backup: true,
+    };
     let outcome = cluster.request(restore());
     assert!(matches!(&outcome, Some(Outcome::Refused(why)) if why.to_string().contains("0 --for 1h")), "{outcome:?}");
     change(&mut cluster, apply(AppSpec { scale: Scale::Fixed { replicas: 0 }, ..spec }));

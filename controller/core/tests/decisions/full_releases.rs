@@ -96,7 +96,7 @@ fn an_app_keeps_its_room_while_its_volume_is_restored() {
         apply_with_new_volume(&mut cluster, spec.clone());
         fill(&mut cluster, 0);
         let (key, size) = ("default/data".to_owned(), Bytes(32 << 20));
-        let outcome = cluster.request(Request::RestoreVolume { key, node: None, size, upload: 1 });
+        let outcome = cluster.request(Request::RestoreVolume { key, node: None, size, upload: 1, is_backup: true });
         assert!(matches!(outcome, Some(Outcome::Operation { .. })), "{outcome:?}");
         let (upload, _) = cluster.tasks.pop_first().expect("the node waits for the data");
         cluster.step(Input::TaskEnded { id: upload, result: TaskResult::Done });
@@ -390,7 +390,7 @@ fn an_app_starts_in_its_own_room_while_an_equal_waits_for_a_preempted_worker() {
         |cluster| drop(cluster.request(apply(web("new", 2)))),
         |cluster| {
             let (key, size) = ("default/data".to_owned(), Bytes(32 << 20));
-            cluster.request(Request::RestoreVolume { key, node: None, size, upload: 1 });
+            cluster.request(Request::RestoreVolume { key, node: None, size, upload: 1, is_backup: true });
             let (upload, _) = cluster.tasks.pop_first().expect("the node waits for the data");
             cluster.step(Input::TaskEnded { id: upload, result: TaskResult::Done });
             cluster.run(Millis(8_000));

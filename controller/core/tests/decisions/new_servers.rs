@@ -69,8 +69,11 @@ fn cluster_with(volumes: &[(&str, &str, u64)]) -> TestCluster {
             join(&mut cluster, node, 100);
         }
         let (key, size) = (format!("default/{name}"), Bytes(size * GIB));
-        upload(&mut cluster, Request::RestoreVolume { key, node: Some((*node).to_owned()), size, upload: 1 })
-            .expect("it fits");
+        upload(
+            &mut cluster,
+            Request::RestoreVolume { key, node: Some((*node).to_owned()), size, upload: 1, is_backup: true },
+        )
+        .expect("it fits");
     }
     cluster
 }
@@ -151,6 +154,7 @@ fn a_new_volume_with_the_name_of_a_saved_one_has_no_backup() {
     replace_servers(&mut cluster, &[("x", 10)]);
     let key = "default/b".to_owned();
     cluster.accept(Request::RemoveVolume { key: key.clone() });
-    upload(&mut cluster, Request::RestoreVolume { key, node: None, size: Bytes(GIB), upload: 1 }).expect("it fits");
+    upload(&mut cluster, Request::RestoreVolume { key, node: None, size: Bytes(GIB), upload: 1, is_backup: true })
+        .expect("it fits");
     assert_eq!(unsaved(&cluster), ["default/b"]);
 }

@@ -181,7 +181,7 @@ impl Simulation {
         let latest = self.data.volume_backups.iter().rfind(|(of, _)| *of == key);
         let upload = self.data.volume_backups.len() as u64;
         self.data.volume_backups.push((key.clone(), latest.map_or_else(Writes::new, |(_, writes)| writes.clone())));
-        self.submit(Request::RestoreVolume { key, node: None, size: VOLUME, upload });
+        self.submit(Request::RestoreVolume { key, node: None, size: VOLUME, upload, is_backup: true });
     }
 
     fn remove_volume(&mut self) {

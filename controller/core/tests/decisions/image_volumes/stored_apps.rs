@@ -65,7 +65,7 @@ fn a_volume_is_not_used_before_it_has_the_files_and_gets_them_from_a_removed_app
     let export = cluster.core.view().plan_export(&[key.clone()].into()).map(drop);
     assert!(export.is_err_and(|why| why.to_string().contains("bellows restart wiki")));
     assert!(cluster.core.view().volumes()[0].has_data, "a backup must not leave it out");
-    let restore = Request::RestoreVolume { key, node: None, size: Bytes(1 << 30), upload: 1 };
+    let restore = Request::RestoreVolume { key, node: None, size: Bytes(1 << 30), upload: 1, is_backup: true };
     refuse(&mut cluster, restore, "bellows restart wiki");
     let mut shared = stored(&cluster, "wiki");
     shared.template.main.mounts.volumes[0].shared = true;

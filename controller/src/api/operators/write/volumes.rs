@@ -94,7 +94,13 @@ impl Services {
         let backup = backup.map_err(|status| Status::aborted(format!("the upload broke off ({})", status.message())));
         let upload = self.uploads.offer(Box::pin(tokio_stream::once(Ok(beginning)).chain(backup)));
         let request = match (target.stranded, node) {
-            (false, node) => Request::RestoreVolume { key: key.clone(), node, size, upload: upload.number },
+            (false, node) => Request::RestoreVolume {
+                key: key.clone(),
+                node,
+                size,
+                upload: upload.number,
+                is_backup: of_archive.is_none(),
+            },
             (true, None) => Request::RestoreStrandedVolume { key: key.clone(), size, upload: upload.number },
             (true, Some(_)) => return Err(InvalidField::new("target.node", "must be empty with `stranded`").into()),
         };
