@@ -1,5 +1,6 @@
 //! Brings a volume up to date with the folder or the image that it follows, before a replica mounts it.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use bellows_agent_core::input::LaunchFailure;
@@ -39,7 +40,13 @@ impl PreparedVolume<'_> {
         };
         let (gitignore, is_tracked) = (&volume.gitignore, volume.tracked);
         let update = SourceUpdate { source, app: &app.name, gitignore, is_tracked, rule, owner };
-        let conflicts = mount.update_from(&update).map_err(|error| failed(volume, &error))?;
+        let conflicts = mount.update_from(&update).map_err(|error| match failed(volume, &error) {
+            // Only a running replica can make room, so the previous revision must return.
+            LaunchFailure::Transient(text) if self.is_untried && error.kind() == ErrorKind::StorageFull => {
+                LaunchFailure::Permanent(text)
+            }
+            failure => failure,
+        })?;
         // A reader leaves the conflicts to the app that has written these files, and starts with the volume as it is.
         if conflicts.is_empty() || volume.read_only {
             return Ok(());

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 
 use bellows_types::AppSpec;
-use bellows_types::app::mounts::{FileMount, OnNewImage, VolumeMount};
+use bellows_types::app::mounts::{FileMount, OnNewImage, VolumeMount, is_within};
 use bellows_types::image_name::BUILT_PREFIX;
 
+use super::folder_volumes::is_for_folder;
 use super::image_volumes::{as_running, fill_command, node_of_oldest_replica};
 use super::migrate::was_built_in;
 use crate::context::ClusterView;
@@ -27,8 +28,6 @@ pub(super) fn covering_volumes<'s>(
         return new;
     }
     let running = as_running(view.model, &app.serving().spec);
-    let is_of_image =
-        |mount: &VolumeMount| mount.on_new_image == OnNewImage::Update || was_built_in(&running, spec, &mount.path);
     let is_taken_over = |mount: &VolumeMount| {
         let source = spec.template.main.mounts.files.iter().find(|file| file.path == mount.path);
         // Version 0.4 has also left a large part of the build context to the image.
@@ -36,12 +35,37 @@ pub(super) fn covering_volumes<'s>(
             |file: &FileMount| file.packed.is_some() && running.template.main.image.starts_with(BUILT_PREFIX);
         view.model.group.stores_new_data() && !mount.shared && source.map_or(!mount.no_copy, is_of_build)
     };
+    // A part of the build context gets a volume of its own if another service mounts it.
+    let is_in_context = |mount: &VolumeMount| {
+        let is_around = |outer: &VolumeMount| is_of_image(&running, spec, outer) && is_within(&mount.path, &outer.path);
+        is_for_folder(spec, mount) && spec.volumes().iter().any(is_around)
+    };
     let is_written = |(_, mount): &(String, &VolumeMount)| {
-        (is_of_image(mount) || is_taken_over(mount))
-            && running.layer_spec().is_some()
-            && !running.declares_folder(&mount.path)
+        (is_of_image(&running, spec, mount) || is_in_context(mount) || is_taken_over(mount))
+            && writes_to_layer(&running, mount)
     };
     new.into_iter().filter(is_written).collect()
+}
+
+/// Returns the volumes of `spec` that were filled with a folder of the service's image, and that it has yet to mount.
+pub(super) fn filled_volumes<'s>(view: &ClusterView<'_>, running: &AppSpec, spec: &'s AppSpec) -> Vec<&'s VolumeMount> {
+    let is_filled = |(key, mount): &(String, &VolumeMount)| {
+        let exists = view.model.volumes.get(key).is_some_and(|record| record.is_created());
+        exists && !mount.read_only && is_for_folder(spec, mount) && writes_to_layer(running, mount)
+    };
+    let filled: Vec<_> = volume_keys(spec).zip(spec.volumes()).filter(is_filled).map(|(_, mount)| mount).collect();
+    let is_in_context = |mount: &&VolumeMount| {
+        filled.iter().any(|outer| outer.on_new_image == OnNewImage::Update && is_within(&mount.path, &outer.path))
+    };
+    filled.iter().copied().filter(is_in_context).collect()
+}
+
+fn is_of_image(running: &AppSpec, spec: &AppSpec, mount: &VolumeMount) -> bool {
+    mount.on_new_image == OnNewImage::Update || was_built_in(running, spec, &mount.path)
+}
+
+fn writes_to_layer(running: &AppSpec, mount: &VolumeMount) -> bool {
+    running.layer_spec().is_some() && !running.declares_folder(&mount.path)
 }
 
 /// Refuses a new volume that cannot take the files over, because its service does not run, or several services have some.
@@ -74,7 +98,8 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec]) -> Result<(), Re
     Err(Refusal::Conflict(format!(
         "the new volume {} would hide what the services have written to {}.\n  \
          if they write nothing there that they need: add `:ro` to these mounts\n  \
-         to take the files along: let them run but stop writing there, run `{}`, and apply the file without `--build`",
+         to take the files along: let them run but stop writing there, run `{}`, and apply the file\n  \
+         if they have no such folder: run that command with an empty local folder in place of theirs",
         mount.name,
         mount.path,
         fill_command(&key, &sources.join(" "), spec.volume_size(&mount.name), &format!(" --node {node}")),

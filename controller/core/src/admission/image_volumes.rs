@@ -6,7 +6,7 @@ use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, OnNewImage, VolumeMount, 
 use bellows_types::app::names::{dashed, shortened};
 use bellows_types::{AppSpec, Bytes, NodeId, ReplicaId, RevisionNumber};
 
-use super::covered_files::covering_volumes;
+use super::covered_files::{covering_volumes, filled_volumes};
 use super::upgrade::require_latest;
 use crate::context::ClusterView;
 use crate::model::command::{AppDeclaration, KeptFiles, Refusal};
@@ -80,11 +80,22 @@ pub(super) fn undeclared(spec: &AppSpec, folders: &[String]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for folder in folders {
         let is_temporary = TEMPORARY_FOLDERS.contains(&folder.as_str()) && !spec.template.main.options.read_only;
-        if !is_temporary && !spec.declares_folder(folder) && !found.iter().any(|outer| is_within(folder, outer)) {
+        let is_declared = spec.declares_folder(folder) && !lies_within_tmpfs(spec, folder);
+        if !is_temporary && !is_declared && !found.iter().any(|outer| is_within(folder, outer)) {
             found.push(folder.clone());
         }
     }
     found
+}
+
+/// Memory around a `VOLUME` does not say that its data may be lost. Docker gives it a volume there too.
+fn lies_within_tmpfs(spec: &AppSpec, folder: &str) -> bool {
+    let mounts = &spec.template.main.mounts;
+    let paths = mounts.paths();
+    let declared = paths.iter().map(|(_, path)| &**path).chain(spec.disposable.iter().map(String::as_str));
+    let nearest = declared.filter(|path| is_within(folder, path)).max_by_key(|path| path.len());
+    let outer = nearest.filter(|path| *path != folder && !TEMPORARY_FOLDERS.contains(path));
+    mounts.tmpfs.iter().any(|tmpfs| Some(&*tmpfs.path) == outer)
 }
 
 /// Returns a new volume with its size. Without `names`, the spec is from an app file.
@@ -286,18 +297,21 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
             && unsaved.iter().any(|folder| overlaps(folder, &mount.path))
     };
     let needed: Vec<_> = volume_keys(spec).zip(spec.volumes()).filter(is_needed).collect();
-    let Some((_, first)) = needed.first() else { return Ok(None) };
+    let filled = filled_volumes(view, &running, spec);
+    let mounts: Vec<&VolumeMount> = needed.iter().map(|(_, mount)| *mount).chain(filled).collect();
+    let Some(first) = mounts.first() else { return Ok(None) };
     let Some(node) = node_of_oldest_replica(view, app)? else { return Ok(None) };
     require_latest(view.model, &format!("keeping the files of {} in a volume", first.path))?;
 
     // The last good revision runs again if the new one cannot start, and must find its files then.
     let revisions = completed_revisions(view, app, |earlier| {
-        for (_, mount) in &needed {
-            let is_free =
-                !earlier.declares_folder(&mount.path) && earlier.volumes().iter().all(|one| one.name != mount.name);
-            if is_free && earlier.most_replicas() <= 1 {
-                earlier.add_volume((*mount).clone(), spec.volume_size(&mount.name));
-            }
+        let is_free = |mount: &&&VolumeMount| {
+            !earlier.declares_folder(&mount.path) && earlier.volumes().iter().all(|one| one.name != mount.name)
+        };
+        let free: Vec<_> = mounts.iter().filter(is_free).filter(|_| earlier.most_replicas() <= 1).collect();
+        for mount in free {
+            earlier.add_volume((*mount).clone(), spec.volume_size(&mount.name));
+            earlier.release.recreates |= mount.shared && spec.release.recreates;
         }
     });
     let unsaved = |mount| UnsavedFolder::of(app, spec, mount, process_to_spare(view, app));

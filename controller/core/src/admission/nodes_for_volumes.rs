@@ -11,7 +11,7 @@ use crate::context::ClusterView;
 use crate::model::App;
 use crate::model::command::Refusal;
 use crate::model::operations::{OperationPhase, TransferSource};
-use crate::model::volumes::volume_keys;
+use crate::model::volumes::{key_in_command, volume_keys};
 use crate::orphans::Orphan;
 use crate::placement::filters::unsuitable;
 use crate::plan::bookings::size_with_rollback;
@@ -68,6 +68,16 @@ impl<'a> VolumePlanner<'a> {
             return Ok(Vec::new());
         }
         let required = new.iter().find_map(|key| self.new_volumes.get(key).copied());
+        if let Some(((key, record), required)) = view.model.volumes_of(spec).next().zip(required)
+            && record.node != required
+        {
+            let (there, here) = (view.node_name(record.node), view.node_name(required));
+            return Err(Refusal::Conflict(format!(
+                "volumes: a new volume gets the files of the replica on {here}, but volume {key} is on {there}; first run \
+                 `bellows volume move {} {here}`",
+                key_in_command(key)
+            )));
+        }
         let node = match view.model.volume_node(spec).or(required) {
             Some(home) => self.take_room(home, new_bytes).map(|()| home),
             None => self.choose(spec, new_bytes, |_| None).map_err(|problem| problem + &advice_on_pools(&view, spec)),

@@ -201,15 +201,17 @@ pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
     let Some(before) = view.model.app_named(spec).map(|app| &app.current.spec) else { return Vec::new() };
     let is_new = |new: &&VolumeMount| {
         let is_filled = spec.template.main.mounts.files.iter().any(|file| file.path == new.path);
-        (is_filled || new.shared)
+        (is_filled || new.shared || new.no_copy)
             && new.on_new_image != OnNewImage::Update
             && before.template.main.mounts.paths().iter().all(|(_, path)| *path != new.path)
     };
     let notice = |VolumeMount { path, .. }: &VolumeMount| {
-        let around = before.volumes().iter().filter(|old| !old.read_only && is_within(path, &old.path));
+        // A mounted build context takes the service's files over in the same step.
+        let contexts = spec.volumes().iter().filter(|new| new.on_new_image == OnNewImage::Update);
+        let around = before.volumes().iter().chain(contexts).filter(|old| !old.read_only && is_within(path, &old.path));
         match around.max_by_key(|old| old.path.len()) {
             Some(VolumeMount { name, .. }) => {
-                Some(format!("the new mount hides what volume {name} has at {path}; those files are back if you remove it"))
+                Some(format!("the new mount hides what volume {name} has at {path}; those files stay in that volume and its backups"))
             }
             None => (before.has_layer_of(spec) && !before.declares_folder(path)).then(|| {
                 format!("the new mount hides what the service may have written to {path}; until its next new image or environment, those files are back if you remove it")

@@ -259,3 +259,14 @@ fn no_empty_volume_takes_the_place_of_one_that_has_left_the_file() {
     refuse(&mut cluster, with_folders(app("db", 1), &["/data"]), "mount a volume with `name: rows` at /data");
     cluster.accept(with_folders(AppSpec { disposable: vec!["/data".to_owned()], ..app("db", 1) }, &["/data"]));
 }
+
+#[test]
+fn memory_around_a_folder_does_not_make_it_temporary() {
+    let mut cluster = cluster();
+    let tmpfs = ["/cache", "/run"].map(|path| TmpfsMount { path: path.to_owned(), size_bytes: 1 << 20 });
+    let spec = app("db", 1).with_template(|template| template.main.mounts.tmpfs = tmpfs.into());
+    for _ in 0..2 {
+        cluster.accept(with_folders(spec.clone(), &["/cache/rows", "/run/lock"]));
+        assert_eq!(volumes(&cluster, "db"), ["db--cache-rows:/cache/rows"]);
+    }
+}

@@ -296,3 +296,22 @@ fn a_new_volume_hides_no_files_of_a_stopped_service() {
     deploy(&mut cluster, apply(spec));
     assert!(crate::image_volumes::create_volume(&mut cluster).1.is_some());
 }
+
+#[test]
+fn an_apply_whose_volumes_would_be_on_two_nodes_changes_nothing() {
+    let (mut cluster, home) = cluster();
+    let mount = |name: &str| VolumeMount { name: name.to_owned(), path: format!("/{name}"), ..Default::default() };
+    let values = vec![cluster.core.model().node_name(home).to_string()];
+    let mut other = app("other", 1);
+    other.constraints = vec![Constraint { label: "name".to_owned(), operator: ConstraintOperator::NotIn, values }];
+    other.add_volume(mount("far"), Bytes(1 << 30));
+    deploy(&mut cluster, apply(other));
+    crate::image_volumes::create_volume(&mut cluster);
+    deploy(&mut cluster, crate::support::app::remove("other"));
+
+    let mut spec = service();
+    ["new", "far"].into_iter().for_each(|name| spec.add_volume(mount(name), Bytes(1 << 30)));
+    let outcome = cluster.request(apply(spec));
+    assert!(matches!(outcome, Some(Outcome::Refused(why)) if why.to_string().contains("bellows volume move far n")));
+    assert_eq!(cluster.core.model().volumes.len(), 1);
+}

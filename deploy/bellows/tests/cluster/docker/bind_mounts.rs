@@ -231,6 +231,7 @@ fn the_advised_command_merges_what_two_services_have_written_to_their_build_cont
     };
     // Version 0.4 has translated both modes in this way.
     write_file("ro");
+    project.write("web/code", "one-");
     project.must("apply -f . --wait");
     assert_eq!(
         shell(cli, "shop-web", "cd /app; echo -n upload- >upload; echo -n old >log; busybox touch -d 2020-01-01 log"),
@@ -241,9 +242,15 @@ fn the_advised_command_merges_what_two_services_have_written_to_their_build_cont
     write_file("rw");
     let advice = text(&project.command("apply -f .").output().expect("it was built").stderr);
     project.must(advice.split('`').find_map(|part| part.strip_prefix("bellows ")).expect("it names a command"));
-    project.must("apply -f . --build --wait");
+    // The volume cannot tell the old code from a service's file. The revision that returns writes into it all the same.
+    project.write("web/code", "two-");
+    let applied = project.command("apply -f . --build --wait").output().expect("it was built");
+    assert!(text(&applied.stderr).contains("--on-conflict keep"), "{applied:?}");
+    crate::together::until_prints(cli, "shop-web", "echo -n late- >/app/late; echo done", "done");
+    project.must("apply -f . --wait --on-conflict keep");
     for app in ["shop-web", "shop-worker"] {
-        assert_eq!(shell(cli, app, "cd /app; busybox cat upload report log .log.replaced-*"), "upload-report-new-old");
+        let script = "cd /app; busybox cat code late upload report log .log.replaced-*";
+        assert_eq!(shell(cli, app, script), "two-late-upload-report-new-old");
     }
     cli.fails(&["volume", "fill", "other", "shop-web:/app/log"], "is no folder");
     project.cluster.end();

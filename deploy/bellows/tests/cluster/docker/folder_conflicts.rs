@@ -95,3 +95,15 @@ fn the_edit_of_an_ignored_file_that_the_service_has_created_needs_one_choice() {
     }
     project.cluster.end();
 }
+
+#[test]
+fn the_previous_revision_returns_if_the_volume_is_full() {
+    let project = applied(&["page"]);
+    assert_eq!(in_site(&project, "busybox cat /dev/zero >uploads 2>&-; busybox sync"), "");
+    project.write("site/page", &"-".repeat(100_000));
+    assert!(stopped_rollout(&project, "shop-web").contains("no space"));
+    assert_eq!(in_site(&project, "busybox cat page; busybox rm uploads"), "first-");
+    project.must("restart shop-web --wait");
+    assert_eq!(in_site(&project, "busybox wc -c <page"), "100000\n");
+    project.cluster.end();
+}
