@@ -7,6 +7,7 @@ use bellows_types::app::names::{dashed, shortened};
 use bellows_types::{AppSpec, Bytes, NodeId, ReplicaId, RevisionNumber};
 
 use super::covered_files::{covering_volumes, filled_volumes};
+use super::migrate::was_built_in;
 use super::upgrade::require_latest;
 use crate::context::ClusterView;
 use crate::model::command::{AppDeclaration, KeptFiles, Refusal};
@@ -179,15 +180,17 @@ pub(super) fn check_not_dropped(model: &Model, spec: &AppSpec) -> Result<(), Ref
     before.volumes().iter().filter(is_dropped).try_for_each(|old| check_not_replaced(model, spec, old))
 }
 
-/// Refuses an empty volume within one that Bellows has added. One that follows a source is not empty.
+/// Refuses an empty volume within one that Bellows has added. One that follows a source is not empty, but it
+/// lacks what the service has written to a folder that version 0.4 has built onto its image.
 fn check_not_hidden(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Result<(), Refusal> {
-    let is_empty_within = |(key, mount): &(String, &VolumeMount)| {
+    let was_writable = |path| model.app_named(spec).is_some_and(|app| was_built_in(&app.current.spec, spec, path));
+    let mut mounts = volume_keys(spec).zip(spec.volumes());
+    let hiding = mounts.find(|(key, mount)| {
         is_within(&mount.path, &earlier.path)
             && !model.volumes.contains_key(key)
-            && !spec.template.main.mounts.has_source(mount)
-    };
-    let hiding = volume_keys(spec).zip(spec.volumes()).find(is_empty_within);
-    let Some((key, new)) = hiding.filter(|_| !spec.disposable.contains(&earlier.path)) else { return Ok(()) };
+            && (!spec.template.main.mounts.has_source(mount) || was_writable(&mount.path))
+    });
+    let Some((key, new)) = hiding else { return Ok(()) };
     let around = volume_keys(spec).zip(spec.volumes()).filter(|(key, mount)| {
         model.volumes.contains_key(key) && is_within(&new.path, &mount.path) && is_within(&mount.path, &earlier.path)
     });

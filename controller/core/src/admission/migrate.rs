@@ -137,6 +137,13 @@ pub(super) fn check_stop(view: &ClusterView<'_>, request: &Request) -> Result<()
     Ok(())
 }
 
+/// Refuses to remove a node that still runs while one of its volumes has yet to get its files. No copy would follow.
+pub(super) fn remove_node(view: &ClusterView<'_>, node: NodeId) -> Result<Change, Refusal> {
+    let is_there = |key: &&String| view.model.volumes.get(*key).is_some_and(|record| record.node == node);
+    view.model.unsaved_folders.keys().filter(is_there).try_for_each(|key| view.require_saved_files(key))?;
+    Ok(Change::RemoveNode { node })
+}
+
 fn apps_stopped_by<'a>(view: &ClusterView<'a>, request: &Request) -> Vec<&'a App> {
     let model = view.model;
     match request {

@@ -144,7 +144,7 @@ pub fn admit(ctx: &AdmissionContext<'_>, request: Request) -> Result<AdmittedReq
         Request::DrainWithVolumes { node, deadline } => {
             transfers::drain(view, find_node(model, &node, "")?, deadline)?.into()
         }
-        Request::RemoveNode { node } => Change::RemoveNode { node: node_named(node)? }.into(),
+        Request::RemoveNode { node } => migrate::remove_node(view, node_named(node)?)?.into(),
         Request::Join { name, machine, labels } => Change::JoinNode { name, machine, labels }.into(),
         Request::ChooseRange(range) => Change::ChooseRange(range).into(),
         Request::RegisterImage { name, digest, manifests, size, source } => {

@@ -199,13 +199,12 @@ pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
 /// Returns a notice for each new mount that hides files of the app, as it would under Docker.
 pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
     let Some(before) = view.model.app_named(spec).map(|app| &app.current.spec) else { return Vec::new() };
-    let is_new = |new: &&VolumeMount| {
-        let is_filled = spec.template.main.mounts.files.iter().any(|file| file.path == new.path);
-        (is_filled || new.shared || new.no_copy)
-            && new.on_new_image != OnNewImage::Update
-            && before.template.main.mounts.paths().iter().all(|(_, path)| *path != new.path)
-    };
-    let notice = |VolumeMount { path, .. }: &VolumeMount| {
+    let mounts = &spec.template.main.mounts;
+    let starts_without = |new: &&VolumeMount| (new.shared || new.no_copy) && new.on_new_image != OnNewImage::Update;
+    let folders = mounts.files.iter().filter(|file| file.entries.is_some()).map(|file| &file.path);
+    let paths: BTreeSet<_> = folders.chain(mounts.volumes.iter().filter(starts_without).map(|new| &new.path)).collect();
+    let is_new = |new: &&String| before.template.main.mounts.paths().iter().all(|(_, path)| path != new);
+    let notice = |path: &String| {
         // A mounted build context takes the service's files over in the same step.
         let contexts = spec.volumes().iter().filter(|new| new.on_new_image == OnNewImage::Update);
         let around = before.volumes().iter().chain(contexts).filter(|old| !old.read_only && is_within(path, &old.path));
@@ -218,7 +217,7 @@ pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
             }),
         }
     };
-    spec.volumes().iter().filter(is_new).filter_map(notice).collect()
+    paths.into_iter().filter(is_new).filter_map(notice).collect()
 }
 
 /// Returns a notice for each volume that only the pruned apps have used. A renamed service gets a new one for a `VOLUME`.

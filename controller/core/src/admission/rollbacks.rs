@@ -44,12 +44,15 @@ pub(super) fn with_same_folder<'a>(
 ) -> Vec<(&'a App, Option<AppSpec>)> {
     let current = &app.current.spec;
     let successor = app.history().into_iter().rfind(|later| later.number > target.number).unwrap_or(&app.current);
+    // A migration would run again, with its old code. That is needed only if it alone has written the newer files.
+    let runs_once = |other: &App| other.current.spec.job().is_some_and(|job| job.schedule.is_none());
+    let follows = |other: &&App| other.id != app.id && other.run.is_none() && (app.runs.waits || !runs_once(other));
     let mut found = BTreeMap::new();
     for (key, VolumeMount { name, .. }) in volume_keys(current).zip(current.volumes()) {
         if source_of(&target.spec, name).is_none_or(|earlier| Some(earlier) == source_of(current, name)) {
             continue;
         }
-        for other in view.model.volume_users(&key).filter(|other| other.id != app.id && other.run.is_none()) {
+        for other in view.model.volume_users(&key).filter(follows) {
             let earlier = other.history().into_iter().find(|old| old.at < successor.at);
             let earlier = earlier.and_then(|old| source_of(&old.spec, name));
             let Some(present) = source_of(&other.current.spec, name).filter(|one| Some(one) != earlier.as_ref()) else {

@@ -145,6 +145,11 @@ fn a_new_volume_does_not_hide_one_that_was_added_for_the_image() {
     };
     refuse(&mut cluster, named("own", "/data"), "`name: db--data`");
     refuse(&mut cluster, named("own", "/data/uploads"), "fill own db:/data/uploads --node n");
+    let mut scaled = named("own", "/data/uploads");
+    if let Request::Apply { apps, .. } = &mut scaled {
+        apps[0].spec.disposable.push("/data".to_owned());
+    }
+    refuse(&mut cluster, scaled, "fill own db:/data/uploads --node n");
     let mut with_source = named("theme", "/data/theme");
     if let Request::Apply { apps, .. } = &mut with_source {
         apps[0].spec.template.main.mounts.volumes[0].on_new_image = OnNewImage::Update;

@@ -67,6 +67,8 @@ fn a_volume_is_not_used_before_it_has_the_files_and_gets_them_from_a_removed_app
     assert!(cluster.core.view().volumes()[0].has_data, "a backup must not leave it out");
     let restore = Request::RestoreVolume { key, node: None, size: Bytes(1 << 30), upload: 1, is_backup: true };
     refuse(&mut cluster, restore, "bellows restart wiki");
+    let node = cluster.core.view().node_name(cluster.core.view().volumes()[0].node);
+    refuse(&mut cluster, Request::RemoveNode { node }, "bellows restart wiki");
     let mut shared = stored(&cluster, "wiki");
     shared.template.main.mounts.volumes[0].shared = true;
     refuse(&mut cluster, apply(shared), "bellows restart wiki");

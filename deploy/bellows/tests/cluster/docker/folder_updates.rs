@@ -256,7 +256,16 @@ fn a_rollback_after_a_failed_migration_restores_the_shared_folder() {
     project.must("rollback shop-web --wait");
     project.must("wait shop-migrate");
     project.cluster.dev.cli.fails(&["rollback", "shop-migrate"], "is back at revision 1 already");
-    assert_eq!(shell(&project.cluster.dev.cli, "shop-web", "busybox cat /app/code"), "good");
+    let cli = &project.cluster.dev.cli;
+    assert_eq!(shell(cli, "shop-web", "busybox cat /app/code"), "good");
+
+    // After a migration that has worked, its old code does not run again.
+    project.write("app/code", "good too");
+    project.must("apply -f . --wait");
+    let generation = || cli.json(&["get", "shop-migrate"])["generation"].clone();
+    let before = generation();
+    project.must("rollback shop-web --wait");
+    assert_eq!((shell(cli, "shop-web", "busybox cat /app/code"), generation()), ("good".to_owned(), before));
     project.cluster.end();
 }
 
