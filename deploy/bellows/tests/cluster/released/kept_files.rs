@@ -82,8 +82,9 @@ fn upgraded(folder: &Path, files: &[&str], prepare: impl FnOnce(&Cli)) -> Cluste
     cluster.all().for_each(|process| process.replace(today));
     cluster.cli = old.using(today);
     eventually(|| {
-        let members = cluster.cli.json(&words("member ls")).to_string();
-        members.contains(&format!("\"feature_level\":{LATEST}")).then_some(()).ok_or(members)
+        // Each member also lists the level that it offers.
+        let members = cluster.cli.json(&words("member ls"));
+        (members["feature_level"] == LATEST).then_some(()).ok_or(members.to_string())
     });
     cluster
 }
