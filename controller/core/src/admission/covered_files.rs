@@ -65,7 +65,12 @@ fn is_of_image(running: &AppSpec, spec: &AppSpec, mount: &VolumeMount) -> bool {
 }
 
 fn writes_to_layer(running: &AppSpec, mount: &VolumeMount) -> bool {
-    running.layer_spec().is_some() && !running.declares_folder(&mount.path)
+    // Version 0.4 has let a service with `x-bellows` write to its mounted build context too.
+    let has_own_context = mount.on_new_image == OnNewImage::Update
+        && running.template.project.is_some()
+        && running.job().is_none()
+        && running.most_replicas() <= 1;
+    (running.layer_spec().is_some() || has_own_context) && !running.declares_folder(&mount.path)
 }
 
 /// Refuses a new volume that cannot take the files over, because its service does not run, or several services have some.

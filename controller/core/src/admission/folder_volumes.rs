@@ -144,7 +144,11 @@ fn renamed_folder(model: &Model, spec: &AppSpec, old_key: &str, old: &VolumeMoun
     // Its path may have been renamed with it.
     let is_unmounted = spec.template.main.mounts.paths().iter().all(|(_, path)| *path != old.path);
     let is_new_folder = |(key, new): &(String, &VolumeMount)| {
-        is_unmounted && !new.read_only && is_for_folder(spec, new) && !model.volumes.contains_key(key)
+        is_unmounted
+            && !is_within(&new.path, &old.path)
+            && !new.read_only
+            && is_for_folder(spec, new)
+            && !model.volumes.contains_key(key)
     };
     let (key, new) = mounts().find(|(_, new)| new.path == old.path).or_else(|| mounts().find(is_new_folder))?;
     let (name, path, node) = (&old.name, &old.path, node_flag(model, spec, old));

@@ -198,12 +198,17 @@ pub(super) fn dropped_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
 
 /// Returns a notice for each new mount that hides files of the app, as it would under Docker.
 pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<String> {
-    let Some(before) = view.model.app_named(spec).map(|app| &app.current.spec) else { return Vec::new() };
+    let Some(app) = view.model.app_named(spec) else { return Vec::new() };
+    let before = &app.current.spec;
+    let taken_over = super::covered_files::covering_volumes(view, app, spec);
     let mounts = &spec.template.main.mounts;
     let starts_without = |new: &&VolumeMount| (new.shared || new.no_copy) && new.on_new_image != OnNewImage::Update;
     let folders = mounts.files.iter().filter(|file| file.entries.is_some()).map(|file| &file.path);
     let paths: BTreeSet<_> = folders.chain(mounts.volumes.iter().filter(starts_without).map(|new| &new.path)).collect();
-    let is_new = |new: &&String| before.template.main.mounts.paths().iter().all(|(_, path)| path != new);
+    let is_new = |new: &&String| {
+        before.template.main.mounts.paths().iter().all(|(_, path)| path != new)
+            && taken_over.iter().all(|(_, mount)| mount.path != **new)
+    };
     let notice = |path: &String| {
         // A mounted build context takes the service's files over in the same step.
         let contexts = spec.volumes().iter().filter(|new| new.on_new_image == OnNewImage::Update);

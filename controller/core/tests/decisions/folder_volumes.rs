@@ -398,3 +398,15 @@ fn a_folder_that_is_mounted_into_a_volume_names_what_it_hides() {
     let notice = crate::rollbacks::notices(&mut cluster, apply(inner));
     assert!(notice.contains("hides what volume html has at /html/themes"), "{notice}");
 }
+
+#[test]
+fn a_build_context_takes_over_the_files_of_a_service_that_begins_to_follow_docker() {
+    let mut cluster = at_level(LATEST);
+    let plain = app("web", 1).with_template(|template| template.project = Some("shop".to_owned()));
+    change(&mut cluster, apply(plain.clone()));
+    let mut spec = plain.with_template(|template| template.like_docker = Some(Box::default()));
+    let (name, path) = ("shop-dir".to_owned(), "/app".to_owned());
+    spec.add_volume(VolumeMount { name, path, on_new_image: OnNewImage::Update, ..Default::default() }, Bytes(1 << 30));
+    change(&mut cluster, apply(spec));
+    assert!(create_volume(&mut cluster).1.is_some());
+}
