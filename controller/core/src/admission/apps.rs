@@ -146,17 +146,14 @@ fn revised(
 ) -> Result<RevisedApp, Refusal> {
     let view = &ctx.view;
     if let Some(key) = volume_keys(&spec).find(|key| !view.model.volumes.contains_key(key)) {
-        return Err(Refusal::Conflict(
-            match view.state.volumes.active_files(&key).find(|(node, _)| view.is_connected(*node)) {
-                Some(_) => {
-                    format!("volume {key} is not recorded, but a node has it; adopt it first (`bellows orphan ls`)")
-                }
-                None => format!(
-                    "that revision uses volume {key}, which no longer exists; run {} first, or apply a file to get an empty one",
-                    restore_command(&key)
-                ),
-            },
-        ));
+        let is_adoptable = view.state.volumes.active_files(&key).any(|(node, _)| view.is_connected(node));
+        return Err(Refusal::Conflict(match is_adoptable {
+            true => format!("volume {key} is not recorded, but a node has it; adopt it first (`bellows orphan ls`)"),
+            false => format!(
+                "that revision uses volume {key}, which no longer exists; run {} first, or apply a file to get an empty one",
+                restore_command(&key)
+            ),
+        }));
     }
     let folders = folders.get(&spec.template.main.image_digest).filter(|_| view.model.group.stores_new_data());
     let kept = super::rollback_volumes::keep_present(view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;

@@ -71,6 +71,10 @@ pub(super) fn drop_unneeded_sources(model: &Model, spec: &mut AppSpec) {
     }
 }
 
+pub(super) fn has_mount_at(spec: &AppSpec, path: &str) -> bool {
+    spec.template.main.mounts.paths().iter().any(|(_, mounted)| *mounted == path)
+}
+
 pub(super) fn is_for_folder(spec: &AppSpec, mount: &VolumeMount) -> bool {
     spec.template.project.as_ref().is_some_and(|project| is_volume_of_folder(project, &mount.name))
 }
@@ -96,7 +100,7 @@ fn split_folder(model: &Model, spec: &AppSpec, old: &VolumeMount) -> Option<Stri
 
 /// Finds a folder that loses its own mount, and is then a part of the volume around it.
 fn merged_folder(spec: &AppSpec, old: &VolumeMount) -> Option<String> {
-    let is_dropped = spec.template.main.mounts.paths().iter().all(|(_, path)| *path != old.path);
+    let is_dropped = !has_mount_at(spec, &old.path);
     let outer = spec.volumes().iter().find(|outer| is_dropped && is_subfolder(spec, old, outer))?;
     let VolumeMount { name, path, .. } = old;
     Some(format!(
@@ -142,7 +146,7 @@ pub(super) fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String
 fn renamed_folder(model: &Model, spec: &AppSpec, old_key: &str, old: &VolumeMount) -> Option<String> {
     let mounts = || volume_keys(spec).zip(spec.volumes());
     // Its path may have been renamed with it.
-    let is_unmounted = spec.template.main.mounts.paths().iter().all(|(_, path)| *path != old.path);
+    let is_unmounted = !has_mount_at(spec, &old.path);
     let is_new_folder = |(key, new): &(String, &VolumeMount)| {
         is_unmounted
             && !is_within(&new.path, &old.path)

@@ -206,8 +206,7 @@ pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
     let folders = mounts.files.iter().filter(|file| file.entries.is_some()).map(|file| &file.path);
     let paths: BTreeSet<_> = folders.chain(mounts.volumes.iter().filter(starts_without).map(|new| &new.path)).collect();
     let is_new = |new: &&String| {
-        before.template.main.mounts.paths().iter().all(|(_, path)| path != new)
-            && taken_over.iter().all(|(_, mount)| mount.path != **new)
+        !folder_volumes::has_mount_at(before, new) && taken_over.iter().all(|(_, mount)| mount.path != **new)
     };
     let notice = |path: &String| {
         // A mounted build context takes the service's files over in the same step.

@@ -3,7 +3,7 @@
 use bellows_types::AppSpec;
 use bellows_types::app::mounts::{Mounts, OnConflict, OnNewImage, VolumeMount, is_within};
 
-use super::folder_volumes::is_for_folder;
+use super::folder_volumes::{has_mount_at, is_for_folder};
 use super::image_volumes::{complete, is_for_image, names_of_stored, undeclared};
 use super::migrate::{may_have_one, was_built_in};
 use super::projects::keep_shared;
@@ -76,8 +76,7 @@ fn was_added_since(app: &App, mount: &VolumeMount, spec: &AppSpec) -> bool {
     let has_data = !mount.read_only
         && !app.current.spec.template.main.mounts.has_source(mount)
         && (spec.volumes().iter().any(is_around) || app.history().iter().any(has_used_it));
-    let is_unmounted = spec.template.main.mounts.paths().iter().all(|(_, path)| *path != mount.path);
-    has_data && is_unmounted && spec.job().is_none() && can_add(mount, spec)
+    has_data && !has_mount_at(spec, &mount.path) && spec.job().is_none() && can_add(mount, spec)
 }
 
 fn can_add(mount: &VolumeMount, spec: &AppSpec) -> bool {
