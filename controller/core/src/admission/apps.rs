@@ -337,7 +337,7 @@ fn provide_volumes(
         apps[group[0]].notices.splice(..0, notices);
     }
     let new_volumes = planner.into_new_volumes();
-    projects::describe_new_volumes(view, apps, &new_volumes);
+    super::new_volumes::describe(view, apps, &new_volumes, kept_files);
     Ok(new_volumes)
 }
 

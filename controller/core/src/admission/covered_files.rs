@@ -1,4 +1,4 @@
-//! Keeps a new volume from hiding what a service has written to its stored layer at that path.
+//! Keeps a new volume from hiding what a service has written to its own files at that path.
 //!
 //! A volume of one running service takes those files over by itself. Any other has to be filled first.
 
@@ -65,12 +65,8 @@ fn is_of_image(running: &AppSpec, spec: &AppSpec, mount: &VolumeMount) -> bool {
 }
 
 fn writes_to_layer(running: &AppSpec, mount: &VolumeMount) -> bool {
-    // Version 0.4 has let a service with `x-bellows` write to its mounted build context too.
-    let has_own_context = mount.on_new_image == OnNewImage::Update
-        && running.template.project.is_some()
-        && running.job().is_none()
-        && running.most_replicas() <= 1;
-    (running.layer_spec().is_some() || has_own_context) && !running.declares_folder(&mount.path)
+    let has_one_set_of_files = running.layer_spec().is_some() || running.most_replicas() <= 1;
+    has_one_set_of_files && running.job().is_none() && !running.declares_folder(&mount.path)
 }
 
 /// Refuses a new volume that cannot take the files over, because its service does not run, or several services have some.

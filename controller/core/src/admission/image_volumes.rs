@@ -43,6 +43,9 @@ pub(super) fn complete(
     let added_before: Vec<_> = added_before.collect();
     added_before.iter().try_for_each(|(_, mount)| check_not_replaced(view.model, spec, mount))?;
     added_before.iter().try_for_each(|(_, mount)| check_not_hidden(view.model, spec, mount))?;
+    if current.is_none() {
+        check_volumes_of_removed(view.model, spec, folders, names)?;
+    }
     let mut paths: Vec<String> = added_before.iter().map(|(_, mount)| mount.path.clone()).collect();
     paths.retain(|path| !spec.declares_folder(path));
 
@@ -151,21 +154,50 @@ pub(crate) fn is_added(spec: &AppSpec, mount: &VolumeMount) -> bool {
     is_for_image(spec, mount) && (mount.on_new_image == OnNewImage::Stop || is_of_compose)
 }
 
-/// Refuses an empty volume in place of one that Bellows has added, of which the file's author may not know.
+/// Checks a new app against the volumes that a removed one of its name has had for these `VOLUME`s.
+fn check_volumes_of_removed(
+    model: &Model,
+    spec: &AppSpec,
+    folders: &[String],
+    names: Option<&ImageVolumeNames>,
+) -> Result<(), Refusal> {
+    let has_data = |mount: &VolumeMount| {
+        model.volumes.get(&object_key(&spec.tenant, &mount.name)).is_some_and(|record| record.is_created())
+            && spec.volumes().iter().all(|declared| declared.name != mount.name)
+    };
+    let mut left = folders.iter().map(|path| volume_for(model, spec, path, names).0).filter(has_data);
+    left.try_for_each(|mount| check_not_replaced(model, spec, &mount))
+}
+
+/// Refuses a volume without the data in place of one that Bellows has added, of which the file's author may not know.
 fn check_not_replaced(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Result<(), Refusal> {
     let covering = spec.volumes().iter().filter(|mount| is_within(&earlier.path, &mount.path));
     let Some(mount) = covering.max_by_key(|mount| mount.path.len()) else { return Ok(()) };
-    let key = object_key(&spec.tenant, &mount.name);
-    if model.volumes.contains_key(&key) || spec.disposable.contains(&earlier.path) {
+    if mount.name == earlier.name || spec.disposable.contains(&earlier.path) {
         return Ok(());
     }
+    let key = object_key(&spec.tenant, &mount.name);
+    let mut mounted = model.app_named(spec).into_iter().flat_map(|app| app.current.spec.volumes());
+    let (which, otherwise) = match mounted.find(|old| old.name == mount.name && old.path != mount.path) {
+        // A corrected path: that volume was not prepared for this data.
+        Some(old) => (
+            format!("volume {} has the files of {} instead", mount.name, old.path),
+            format!("To use {} as it is, first apply the file without that mount", mount.name),
+        ),
+        None if model.volumes.contains_key(&key) => return Ok(()),
+        None => (
+            format!("the new volume {} would start without it", mount.name),
+            format!(
+                "To start empty, first run `bellows volume fill {} FOLDER{}` with an empty folder",
+                key_in_command(&key),
+                node_flag(model, spec, earlier)
+            ),
+        ),
+    };
     let VolumeMount { name, path, .. } = earlier;
     Err(Refusal::Conflict(format!(
-        "the data of {path} is in volume {name}, and the new volume {} would start without it. To keep the data, mount a \
-         volume with `name: {name}` at {path}, and give it its present `size`. To start empty, first run `bellows volume fill {} FOLDER{}` with an empty folder",
-        mount.name,
-        key_in_command(&key),
-        node_flag(model, spec, earlier),
+        "the data of {path} is in volume {name}, and {which}. To keep the data, mount a volume with `name: {name}` at \
+         {path}, and give it its present `size`. {otherwise}"
     )))
 }
 

@@ -68,15 +68,8 @@ impl<'a> VolumePlanner<'a> {
             return Ok(Vec::new());
         }
         let required = new.iter().find_map(|key| self.new_volumes.get(key).copied());
-        if let Some(((key, record), required)) = view.model.volumes_of(spec).next().zip(required)
-            && record.node != required
-        {
-            let (there, here) = (view.node_name(record.node), view.node_name(required));
-            return Err(Refusal::Conflict(format!(
-                "volumes: a new volume gets the files of the replica on {here}, but volume {key} is on {there}; first run \
-                 `bellows volume move {} {here}`",
-                key_in_command(key)
-            )));
+        if let Some(node) = required {
+            check_node_of_files(&view, spec, node)?;
         }
         let node = match view.model.volume_node(spec).or(required) {
             Some(home) => self.take_room(home, new_bytes).map(|()| home),
@@ -343,4 +336,20 @@ fn describe_lack(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> String
         }
     };
     format!("has too little free CPU or memory for the app's {need}{kept}")
+}
+
+/// Refuses a spec that cannot run on the node whose replica fills one of its new volumes.
+fn check_node_of_files(view: &ClusterView<'_>, spec: &AppSpec, node: NodeId) -> Result<(), Refusal> {
+    let here = view.node_name(node);
+    let problem = match view.model.volumes_of(spec).next().filter(|(_, record)| record.node != node) {
+        Some((key, record)) => format!(
+            "volume {key} is on {}; first run `bellows volume move {} {here}`",
+            view.node_name(record.node),
+            key_in_command(key)
+        ),
+        None if spec.constraints.iter().all(|one| one.is_met(view.label(node, &one.label))) => return Ok(()),
+        None => "that node does not meet the `constraints`; first apply the file without them, and run `bellows volume move`"
+            .to_owned(),
+    };
+    Err(Refusal::Conflict(format!("volumes: a new volume gets the files of the replica on {here}, but {problem}")))
 }

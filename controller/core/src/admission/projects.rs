@@ -4,18 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::Scale;
 use bellows_types::app::mounts::{OnNewImage, VolumeMount, is_within};
-use bellows_types::reason::count;
-use bellows_types::{AppId, AppSpec, Bytes, NodeId};
+use bellows_types::{AppId, AppSpec};
 
-use super::{AdmittedApp, folder_volumes};
+use super::folder_volumes;
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::{key_in_command, mounts_volume, volume_keys};
 use crate::model::{App, Model, disk_quota, object_key, split_key, with_tenant_flag};
 use crate::placement::layers::node_with_files;
 use crate::placement::succession::can_grow_to;
-
-const MAX_LISTED_VOLUMES: usize = 20;
 
 pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeSet<AppId>) -> Result<(), Refusal> {
     let in_projects = || specs.iter().filter(|spec| spec.template.project.is_some());
@@ -248,34 +245,4 @@ pub(super) fn unchanged_sizes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
     };
     let lowered = spec.volumes().iter().filter(is_lower);
     lowered.map(|mount| format!("volume {} keeps its size, because a volume cannot shrink", mount.name)).collect()
-}
-
-/// Says what the new volumes of a project take, in one notice. A Compose file does not show that.
-pub(super) fn describe_new_volumes(view: &ClusterView<'_>, apps: &mut [AdmittedApp], new: &BTreeMap<String, NodeId>) {
-    let mut volumes = BTreeMap::new();
-    let mut first_user = None;
-    for (index, AdmittedApp { spec, .. }) in
-        apps.iter().enumerate().filter(|(_, app)| app.spec.template.project.is_some())
-    {
-        for mount in spec.volumes() {
-            let Some(node) = new.get(&object_key(&spec.tenant, &mount.name)) else { continue };
-            let size = spec.volume_size(&mount.name);
-            let text = format!("{} ({size} at {} on {})", mount.name, mount.path, view.node_name(*node));
-            volumes.entry(&mount.name).or_insert((size.0, text));
-            first_user.get_or_insert(index);
-        }
-    }
-    let Some(first_user) = first_user else { return };
-
-    let total = Bytes(volumes.values().fold(0, |sum, (size, _)| size.saturating_add(sum)));
-    let mut listed: Vec<&str> = volumes.values().take(MAX_LISTED_VOLUMES).map(|(_, text)| &**text).collect();
-    listed.extend((volumes.len() > listed.len()).then_some("and more"));
-    let notice = format!(
-        "the project gets {} for {total} of disk space: {}. A volume ties its services to its node, and holds no more \
-         than its size, which can grow later but not shrink. To choose a size, set `size` in the app file, or add `volumes: {{NAME: {{x-bellows: {{size: 20Gi}}}}}}` \
-         to the Compose file, without the project in NAME",
-        count(volumes.len() as u64, "new volume", "new volumes"),
-        listed.join(", "),
-    );
-    apps[first_user].notices.push(notice);
 }

@@ -92,7 +92,7 @@ fn note_other_rules(AppDraft { service, findings, app, .. }: &mut AppDraft<'_>) 
             .no_effect(check, "with `x-bellows` or several replicas, the image's HEALTHCHECK is not run; add `test`");
     }
     let text = "with `x-bellows` or several replicas, each stop, restart and rollout deletes the files outside of volumes; \
-        one replica without a `policy` keeps its later ones with `like_docker: {}` under `x-bellows`; save the present ones with `bellows cp`";
+        mount a named volume where it writes data. With one replica, that volume takes over the present files";
     findings.note_with(Consequence::Data, service, "", text);
     if !service.has(EXTENSION) {
         let text =
