@@ -25,7 +25,7 @@ use crate::backup_file::{self, BackupSealing, DownloadError, WrittenFile};
 use crate::connection::Connection;
 use crate::failure::{Failure, FailureKind};
 use crate::globals::Globals;
-use crate::verbs::volume::key_of;
+use crate::verbs::volume::{self, key_of};
 use crate::{output, units};
 
 /// A further pass follows when a volume has failed, or was created or removed. A busy cluster may never stop doing that.
@@ -131,6 +131,20 @@ impl BackupRun {
             let failed = group.into_iter().filter(|volume| self.manifest.failed.contains_key(&key_of(volume)));
             let labels: Vec<_> = failed.map(|volume| self.label(volume)).collect();
             self.manifest.volumes.extend(carry_over(&self.destination, &labels, &self.sealing)?);
+        }
+        self.note_unrecorded().await
+    }
+
+    /// After a restore of the cluster, an app may run on a volume that no record names yet. Without it the backup is
+    /// incomplete, so it replaces no earlier one that has that volume.
+    async fn note_unrecorded(&mut self) -> Result<(), Failure> {
+        let list = volume::list(&mut self.connection, "").await?;
+        for orphan in list.set_aside.iter().filter(|orphan| orphan.kind == "volume") {
+            let key = orphan.id.split('/').skip(1).take(2).collect::<Vec<_>>().join("/");
+            if list.volumes.iter().all(|volume| key_of(volume) != key) {
+                let cause = format!("it is the orphan {}; adopt or remove that with `bellows orphan`", orphan.id);
+                self.manifest.failed.insert(key, cause);
+            }
         }
         Ok(())
     }

@@ -193,6 +193,10 @@ fn apps_from_after_the_backup_are_adopted_and_removed() {
 
     cluster.follow("Restore the cluster", 0);
     cluster.until_orphans(&["app/default/db", "app/default/test", "volume/default/data/n1"]);
+    let backup = ["backup", "--all", &cluster.file("backups"), "--passphrase-stdin"];
+    let incomplete = cluster.cli.run_with_input(&backup, PASSPHRASE);
+    let message = text(&incomplete.stderr);
+    assert!(!incomplete.status.success() && message.contains("default/data: it is the orphan"), "{message}");
     cluster.follow("Check the restored cluster", 0);
     cluster.until_orphans(&[]);
     cluster.until_serves("n1", "first");
