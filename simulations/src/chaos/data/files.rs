@@ -1,12 +1,13 @@
 //! The workload `Files`: services that write into their own layer, and an operator who stops them in every way.
 //!
 //! Some have a `VOLUME` but no volume, as an earlier release has stored them, or until their next file, which no
-//! longer calls that folder disposable. The others follow Docker.
+//! longer calls that folder disposable, or declares a volume there. The others follow Docker.
 
 use bellows_core::input::{AppRequest, ImageFacts, Request};
 use bellows_core::model::App;
 use bellows_core::model::command::NodeState;
 use bellows_core::model::rollout::RolloutPhase;
+use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, VolumeMount};
 use bellows_types::{AppSpec, Bytes, CpuMilli, Resources, Timestamp, feature_level};
 
 use crate::chaos::client_workload::{RequestTarget, spec_of};
@@ -95,6 +96,13 @@ impl Simulation {
                 node.filter(|_| !self.uncordon()).map(|node| self.drain_request(node))
             }
             7 => Some(Request::Revise { tenant, name, roll_back_to: Some(0), folders: Default::default() }),
+            8 if self.data.revision.is_multiple_of(2) => {
+                let mount =
+                    VolumeMount { name: format!("{name}--data"), path: FOLDER.to_owned(), ..Default::default() };
+                let mut declared = spec(name, self.data.revision);
+                declared.add_volume(mount, Bytes(DEFAULT_VOLUME_BYTES));
+                Some(Request::apply([declared]))
+            }
             _ => {
                 let mut request = Request::apply([spec(name, self.data.revision)]);
                 if let Request::Apply { apps, .. } = &mut request {
