@@ -128,6 +128,8 @@ pub enum Effect {
     },
     /// Kill every process of the attempt.
     Kill { replica: ReplicaId, attempt: u32 },
+    /// Let the writable layer outlast the agent, until `DeleteFiles`. It is done before any later effect.
+    HoldFiles { replica: ReplicaId, attempt: u32 },
     /// No attempt follows: delete the writable layer, which each attempt leaves to the next one. A stored layer stays.
     /// For a service's last replica on the node, this comes only when a leader has acknowledged the end.
     DeleteFiles { replica: ReplicaId },

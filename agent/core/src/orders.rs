@@ -120,6 +120,12 @@ impl AgentCore {
                 reserved.resources += self.live_replica(replica)?.claimed() - before;
                 Ok(())
             }
+            OrderAction::HoldFiles => {
+                // The stop that follows is rejected if the replica is unknown.
+                let attempt = self.current_attempt(replica).map(|(attempt, _)| attempt);
+                self.effects.extend(attempt.map(|attempt| Effect::HoldFiles { replica, attempt }));
+                Ok(())
+            }
             OrderAction::Park => self.park(id, replica),
             OrderAction::Unpark => self.unpark(id, replica),
             OrderAction::Stop { only_if_idle, grace } => {

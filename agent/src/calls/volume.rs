@@ -63,8 +63,9 @@ impl CallServer {
         Ok(result?)
     }
 
-    /// Returns `None` if the replica has no files there, or if they were lost in a reboot.
-    async fn first_files(&self, StoppedFolder { app, path }: StoppedFolder) -> Result<Option<FirstFiles>, CallError> {
+    /// Returns `None` if the replica has no files to save there, or if they were lost in a reboot.
+    async fn first_files(&self, stopped: StoppedFolder) -> Result<Option<FirstFiles>, CallError> {
+        let StoppedFolder { app, path, only_if_changed } = stopped;
         let (reply, found) = tokio::sync::oneshot::channel();
         // Both fail only while the agent shuts down.
         self.events.send(DriverEvent::FindFiles { app, reply }).await.map_err(|_| CallerDisconnected)?;
@@ -78,7 +79,11 @@ impl CallServer {
             let root = mounts.containers.stopped_root(replica).map_err(io::Error::other);
             let folder = root.and_then(|root| root.map_or(Ok(None), |root| root.folder(path.as_ref())));
             let Some(folder) = folder.map_err(VolumeError::NotSaved)? else { return Ok(None) };
-            Ok(Some(FirstFiles { folder, path, image: mounts.images.ready(own_manifest(&spec))? }))
+            let image = mounts.images.ready(own_manifest(&spec))?;
+            if only_if_changed && folder.is_as_in(&image.root, path.as_ref()).map_err(VolumeError::NotSaved)? {
+                return Ok(None);
+            }
+            Ok(Some(FirstFiles { folder, path, image }))
         })
         .await
     }

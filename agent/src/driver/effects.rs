@@ -19,6 +19,7 @@ use crate::replicas::containers::container_id;
 use crate::replicas::job_queue::Job;
 use crate::replicas::swap_outs::SwapOutOrder;
 use crate::wire::traffic::wire_traffic;
+use crate::worker::log_failure;
 
 /// Log target of the state in which replicas are stopped. `bellows bench traffic` reads it.
 const AUDIT_TARGET: &str = "bellows_agent::witness";
@@ -77,6 +78,7 @@ impl Driver {
                 self.queue.supersede_freeze(replica);
                 self.queue.push(Job::Kill { replica, attempt });
             }
+            Effect::HoldFiles { replica, attempt } => self.hold_files(replica, attempt),
             // Queued launches may need the replica's memory and address.
             Effect::DeleteFiles { replica } => self.queue.push_urgent(Job::DeleteFiles(replica)),
             Effect::Forget { replica, attempt } => self.queue.push(Job::Forget { replica, attempt }),
@@ -125,6 +127,12 @@ impl Driver {
         }
         let failure = LaunchFailure::Permanent(NO_SPEC.to_owned());
         self.send_event_later(async move { Input::LaunchFailed { replica, attempt, failure } });
+    }
+
+    /// Blocks, because the stop that follows must not overtake it.
+    fn hold_files(&self, replica: ReplicaId, attempt: u32) {
+        let id = container_id(replica, attempt);
+        log_failure("hold the files of", &id, self.mounts.containers.hold_files_of(&id));
     }
 
     fn stop(&mut self, replica: ReplicaId, attempt: u32) {

@@ -113,7 +113,9 @@ impl StoredState {
             let &Record::Ordered { replica, app, ref digest, .. } = record else { continue };
             let Some(spec) = self.specs.find(digest).filter(|spec| spec.like_docker.is_some()) else { continue };
             let claimed = match live.contains_key(&replica) {
-                true if running.contains(&replica) => self.volumes.adopt_layer(replica, app, spec),
+                true if running.contains(&replica) || self.held.contains(&replica) => {
+                    self.volumes.adopt_layer(replica, app, spec)
+                }
                 true if self.logged.iter().any(|one| one.attempt.0 == replica) => {
                     self.volumes.claim_layer(replica, app, spec).map(drop)
                 }

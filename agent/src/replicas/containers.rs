@@ -32,6 +32,8 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn stopped_root(&self, replica: ReplicaId) -> Result<Option<StoppedRoot>, Error>;
     /// Lets the files of a replica that has ended for good outlast this process, until `delete_files`.
     fn hold_files(&self, replica: ReplicaId) -> Result<(), Error>;
+    /// The same for an attempt that may still run.
+    fn hold_files_of(&self, id: &ContainerId) -> Result<(), Error>;
     /// Returns the replicas whose files are held.
     fn held_replicas(&self) -> Result<Vec<ReplicaId>, Error>;
     /// Deletes the log and the record.
@@ -138,6 +140,9 @@ impl ContainerRuntime for SharedRuntime {
     }
     fn hold_files(&self, replica: ReplicaId) -> Result<(), Error> {
         self.with(|runtime| runtime.hold_files(&replica.to_string()))
+    }
+    fn hold_files_of(&self, id: &ContainerId) -> Result<(), Error> {
+        self.with(|runtime| runtime.hold_files_of(id, replica_part(id)))
     }
     fn held_replicas(&self) -> Result<Vec<ReplicaId>, Error> {
         Ok(self.with(Runtime::held_keys)?.iter().filter_map(|key| key.parse().ok()).collect())

@@ -131,6 +131,9 @@ impl ContainerRuntime for MemoryRuntime {
     fn hold_files(&self, _: bellows_agent_core::ReplicaId) -> Result<(), Error> {
         Ok(())
     }
+    fn hold_files_of(&self, _: &ContainerId) -> Result<(), Error> {
+        Ok(())
+    }
     fn held_replicas(&self) -> Result<Vec<bellows_agent_core::ReplicaId>, Error> {
         Ok(Vec::new())
     }

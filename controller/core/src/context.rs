@@ -98,6 +98,10 @@ impl LeaderContext<'_> {
         action: OrderAction,
         reason: Reason,
     ) -> Option<OrderSequence> {
+        let is_stop = matches!(action, OrderAction::Stop { .. } | OrderAction::StopAfterJob { .. });
+        if is_stop && self.view().must_hold_files(replica, node) {
+            self.order(node, replica, OrderAction::HoldFiles, reason.clone())?;
+        }
         let sequence = self.state.next_sequence(node)?;
         let order = Order { sequence, replica, action, reason };
         self.state.post(node, PendingOrder::Complete(Box::new(order)));

@@ -1,7 +1,7 @@
 //! Compares the recorded volumes with the files that nodes report: who may use which file, and what is wrong with a volume.
 
 use bellows_types::volume::{HeldVolume, StoppedFolder, VolumeFileState, VolumeUsage};
-use bellows_types::{AppId, AppSpec, Bytes, NodeId, VolumeGeneration};
+use bellows_types::{AppId, AppSpec, Bytes, NodeId, ReplicaId, VolumeGeneration};
 
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
@@ -109,6 +109,12 @@ impl<'a> ClusterView<'a> {
     pub fn has_files_to_save(&self, app: AppId, node: NodeId) -> bool {
         let mut unsaved = self.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == app);
         unsaved.any(|(key, _)| self.model.volumes.get(key).is_some_and(|record| record.node == node))
+    }
+
+    /// Returns whether the replica's files must outlast its agent once it is stopped.
+    pub fn must_hold_files(&self, replica: ReplicaId, node: NodeId) -> bool {
+        let is_awaited = self.state.replicas.get(replica).is_some_and(|one| self.has_files_to_save(one.app, node));
+        (is_awaited || self.state.volumes.unstored(node).contains(&replica)) && !self.has_previous_agent(node)
     }
 
     /// Returns whether a replica may still write the files that a volume is to get.
@@ -345,6 +351,9 @@ impl<'a> ClusterView<'a> {
             let app =
                 self.model.apps.get(&self.files_for(key).filter(|_| self.may_write_files_of(key, record))?.app)?;
             let name = with_tenant_flag(&app.current.spec.tenant, &app.current.spec.name);
+            if !self.replicas_of(app.id).any(|(_, replica)| replica.stays()) {
+                return Some(format!("volume {key} gets the files of the replica when that has stopped"));
+            }
             Some(format!(
                 "volume {key} gets the files of the replica when that next stops. Until then they are in no backup, and \
                  a power failure deletes them; run `bellows restart {name}`"

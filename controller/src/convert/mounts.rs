@@ -59,10 +59,12 @@ pub(crate) fn volume_from_log(stored: StoredVolume) -> (String, Option<VolumeRec
 }
 
 pub(super) fn unsaved_to_log((key, unsaved): (&String, &UnsavedFolder)) -> (String, wire::UnsavedFolder) {
-    let UnsavedFolder { folder: StoppedFolder { app, path }, size, revision, spared } = unsaved.clone();
+    let UnsavedFolder { folder: StoppedFolder { app, path, only_if_changed }, size, revision, spared } =
+        unsaved.clone();
     let stored = wire::UnsavedFolder {
         app: app.0,
         path,
+        only_if_changed,
         size_bytes: size.0,
         revision: revision.0,
         spared_replica: spared.map(|(replica, _)| replica.into()),
@@ -72,7 +74,7 @@ pub(super) fn unsaved_to_log((key, unsaved): (&String, &UnsavedFolder)) -> (Stri
 }
 
 pub(super) fn unsaved_from_log((key, stored): (String, wire::UnsavedFolder)) -> super::Result<(String, UnsavedFolder)> {
-    let folder = StoppedFolder { app: AppId(stored.app), path: stored.path };
+    let folder = StoppedFolder { app: AppId(stored.app), path: stored.path, only_if_changed: stored.only_if_changed };
     let spared = stored.spared_replica.map(TryInto::try_into).transpose()?.map(|id| (id, stored.spared_attempt));
     let (size, revision) = (Bytes(stored.size_bytes), RevisionNumber(stored.revision));
     Ok((key, UnsavedFolder { folder, size, revision, spared }))

@@ -35,6 +35,8 @@ pub enum OrderAction {
     /// Takes the replica out of rotation and keeps it alive.
     Park,
     Unpark,
+    /// Precedes the stop of a replica whose files a volume or a stored layer is to get. They then outlast the agent.
+    HoldFiles,
     Stop {
         /// The agent rejects the order when the replica is busy, or has become ready for requests and is not parked.
         only_if_idle: bool,
@@ -129,6 +131,7 @@ mod wire {
                 }
                 OrderAction::Park => Self::Park(proto::Park {}),
                 OrderAction::Unpark => Self::Unpark(proto::Unpark {}),
+                OrderAction::HoldFiles => Self::HoldFiles(proto::HoldFiles {}),
                 OrderAction::Stop { only_if_idle, grace } => {
                     Self::Stop(proto::Stop { only_if_idle: *only_if_idle, grace_ms: grace.0 })
                 }
@@ -156,6 +159,7 @@ mod wire {
                 },
                 Action::Park(_) => Self::Park,
                 Action::Unpark(_) => Self::Unpark,
+                Action::HoldFiles(_) => Self::HoldFiles,
                 Action::Stop(stop) => Self::Stop { only_if_idle: stop.only_if_idle, grace: Millis(stop.grace_ms) },
                 Action::StopAfterJob(stop) => {
                     Self::StopAfterJob { deadline: Millis(stop.deadline_ms), grace: Millis(stop.grace_ms) }

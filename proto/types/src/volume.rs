@@ -134,6 +134,8 @@ impl HeldLayer {
 pub struct StoppedFolder {
     pub app: AppId,
     pub path: String,
+    /// A folder that is as in its image is not copied. The volume then gets the files of the next replica's image.
+    pub only_if_changed: bool,
 }
 
 /// What an agent does with the file of a label. Repeating an action changes nothing.
@@ -345,13 +347,13 @@ mod wire {
 
     impl From<StoppedFolder> for proto::StoppedFolder {
         fn from(folder: StoppedFolder) -> Self {
-            Self { app: folder.app.0, path: folder.path }
+            Self { app: folder.app.0, path: folder.path, only_if_changed: folder.only_if_changed }
         }
     }
 
     impl From<proto::StoppedFolder> for StoppedFolder {
         fn from(folder: proto::StoppedFolder) -> Self {
-            Self { app: AppId(folder.app), path: folder.path }
+            Self { app: AppId(folder.app), path: folder.path, only_if_changed: folder.only_if_changed }
         }
     }
 }

@@ -33,7 +33,13 @@ impl Runtime {
     ///
     /// The files stay kept after every error but [`Error::Restart`].
     pub fn launch_or_restart(&self, spec: &ContainerSpec, key: &str) -> Result<RunningContainer, Error> {
-        let Some((slot, tenant)) = self.slots.take_kept(key) else { return self.launch(spec) };
+        let Some((slot, tenant)) = self.slots.take_kept(key) else {
+            // Two overlays cannot share a layer.
+            if spec.stored_layer.is_some() {
+                self.held.release(key).map_err(files_error)?;
+            }
+            return self.launch(spec);
+        };
         self.restart_in(slot, spec).map_err(|failed| {
             let FailedLaunch { error, slot } = *failed;
             match slot {
@@ -60,10 +66,18 @@ impl Runtime {
     }
 
     /// Lets the files under `key` outlast this process, for [`Self::stopped_root`] and until [`Self::delete_files`].
-    /// No container may start with them afterwards.
     pub fn hold_files(&self, key: &str) -> Result<(), Error> {
         let Some(root) = self.stopped_root(key)? else { return Ok(()) };
         self.held.hold(key, &root, &self.config.launcher).map_err(files_error)
+    }
+
+    /// As [`Self::hold_files`], for a container that is about to stop. Its files then also outlast an end that no runtime sees.
+    pub fn hold_files_of(&self, id: &ContainerId, key: &str) -> Result<(), Error> {
+        match self.containers.get(id).and_then(|container| container.with_slot(id, root_of)) {
+            Ok(Some(root)) => self.held.hold(key, &root, &self.config.launcher).map_err(files_error),
+            Ok(None) | Err(Error::HasEnded(_) | Error::NoSuchContainer(_)) => self.hold_files(key),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the keys of [`Self::hold_files`], also those of an earlier runtime.
@@ -75,9 +89,7 @@ impl Runtime {
     pub fn stopped_root(&self, key: &str) -> Result<Option<StoppedRoot>, Error> {
         let open = |slot: &mut Slot| {
             self.keep_only_root(slot)?;
-            let Some(RetainedMounts::Root(root)) = &slot.mounts else { return Ok(None) };
-            let root = root.try_clone().map_err(files_error)?;
-            Ok(Some(StoppedRoot::new(root, slot.first_id)))
+            root_of(slot)
         };
         self.slots.with_kept(key, open).unwrap_or_else(|| self.held.root(key).map_err(files_error))
     }
@@ -100,6 +112,11 @@ impl Runtime {
             self.fd_reserve.with_free_fds(|| slot.mounts.iter_mut().try_for_each(RetainedMounts::keep_only_root));
         kept.map_err(|source| Error::Machine("the root file system of an ended container", source))
     }
+}
+
+fn root_of(slot: &Slot) -> Result<Option<StoppedRoot>, Error> {
+    let root = slot.mounts.as_ref().map(RetainedMounts::open_root).transpose().map_err(files_error)?;
+    Ok(root.map(|root| StoppedRoot::new(root, slot.first_id)))
 }
 
 fn files_error(source: std::io::Error) -> Error {

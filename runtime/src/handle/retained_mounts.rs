@@ -24,4 +24,12 @@ impl RetainedMounts {
         }
         Ok(())
     }
+
+    /// Returns a detached mount of the root file system alone.
+    pub fn open_root(&self) -> io::Result<OwnedFd> {
+        match self {
+            Self::Namespace(mounts) => namespace::clone_root_of(mounts.as_fd()),
+            Self::Root(root) => root.try_clone(),
+        }
+    }
 }

@@ -61,6 +61,14 @@ impl StoppedRoot {
 }
 
 impl FolderToSave {
+    /// Returns whether the container has changed nothing in this folder, which its image has at `path`.
+    pub fn is_as_in(&self, image: &Path, path: &Path) -> io::Result<bool> {
+        let Some(original) = image_folder(image, path)? else { return Ok(false) };
+        let (old, new) = (tree_copy::list_tree(&path_of(&original))?, tree_copy::list_tree(&path_of(&self.folder))?);
+        let is_same = |((name, old), (new_name, new)): (&(_, _), &(_, _))| name == new_name && is_unchanged(old, new);
+        Ok(old.len() == new.len() && old.iter().zip(&new).all(is_same))
+    }
+
     /// Returns about how much of a volume the files take, in bytes or in inodes.
     pub fn needed_bytes(&self) -> io::Result<u64> {
         let all = tree_copy::list_tree(&path_of(&self.folder))?;

@@ -138,6 +138,7 @@ impl Simulation {
             agent::Effect::Forget { replica, attempt } => {
                 self.servers[index].runtime.ended.remove(&(replica, attempt));
             }
+            agent::Effect::HoldFiles { replica, .. } => self.hold_temporary_layer(index, replica),
             agent::Effect::DeleteFiles { replica } => self.delete_temporary_layer(index, replica),
             agent::Effect::UnknownContainer { .. } => self.counts.count("unknown containers found"),
             _ => {}

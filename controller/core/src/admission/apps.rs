@@ -217,6 +217,7 @@ fn complete(
     secrets.set_versions(&ctx.view, spec)?;
     image_defaults::follow_docker(spec, &app.image);
     super::migrate::keep_layer(spec, ctx.view.model.app_named(spec));
+    super::covered_files::check_moved(&ctx.view, spec)?;
     super::upgrade::check_fields(ctx.view.model, spec)?;
     let mut notices = Vec::from_iter(architectures::check(&ctx.view, spec)?);
     notices.extend(RequestedSecrets::kept_versions(&ctx.view, spec));

@@ -1,6 +1,6 @@
 //! Keeps a new volume from hiding what a service has written to its own files at that path.
 //!
-//! A volume of one running service takes those files over by itself. Any other has to be filled first.
+//! A volume takes those files over by itself if one running service has some. Any other has to be filled first.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,7 @@ use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::volume_keys;
 use crate::model::{App, with_tenant_flag};
+use crate::unused_layers::stand_in_notice;
 
 /// Returns the new volumes of `spec`, by their keys, that belong where the service has so far written to its layer.
 pub(super) fn covering_volumes<'s>(
@@ -33,7 +34,7 @@ pub(super) fn covering_volumes<'s>(
         // Version 0.4 has also left a large part of the build context to the image.
         let is_of_build =
             |file: &FileMount| file.packed.is_some() && running.template.main.image.starts_with(BUILT_PREFIX);
-        view.model.group.stores_new_data() && !mount.shared && source.map_or(!mount.no_copy, is_of_build)
+        view.model.group.stores_new_data() && source.map_or(!mount.no_copy, is_of_build)
     };
     // A part of the build context gets a volume of its own if another service mounts it.
     let is_in_context = |mount: &VolumeMount| {
@@ -69,14 +70,48 @@ fn writes_to_layer(running: &AppSpec, mount: &VolumeMount) -> bool {
     has_one_set_of_files && running.job().is_none() && !running.declares_folder(&mount.path)
 }
 
-/// Refuses a new volume that cannot take the files over, because its service does not run, or several services have some.
+/// Refuses to move a volume to a path where the same program may have written all along, as after a mistyped path.
+pub(super) fn check_moved(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
+    let Some(app) = view.model.app_named(spec).filter(|_| view.model.group.stores_new_data()) else { return Ok(()) };
+    let has_files = view.replicas_of(app.id).next().is_some() || view.state.volumes.layers_of(app.id).next().is_some();
+    if !has_files || app.serving().spec.program() != spec.program() {
+        return Ok(());
+    }
+    let running = as_running(view.model, &app.serving().spec);
+    let is_new_path = |new: &VolumeMount| {
+        let history = app.history();
+        let mut earlier = history.iter().flat_map(|revision| revision.spec.volumes());
+        earlier.all(|old| (&old.name, &old.path) != (&new.name, &new.path))
+    };
+    for new in spec.volumes().iter().filter(|new| !new.read_only && !new.no_copy && writes_to_layer(&running, new)) {
+        let Some(old) = running.volumes().iter().find(|old| old.name == new.name && is_new_path(new)) else { continue };
+        return Err(Refusal::Conflict(format!(
+            "volume {name} has the files of {}, and would hide what the service has written to {path}.\n  \
+             if that path was a mistake: give the volume another name, and it takes over the files in {path}\n  \
+             to use volume {name} as it is: first apply the file without that mount",
+            old.path,
+            name = new.name,
+            path = new.path,
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses a new volume that cannot take the files over, because its service does not run with them, or several services have some.
 pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec]) -> Result<(), Refusal> {
-    let mut shared = BTreeMap::<String, Vec<_>>::new();
+    let mut writers = BTreeMap::<String, Vec<_>>::new();
     for (app, spec) in specs.iter().filter_map(|spec| Some((view.model.app_named(spec)?, *spec))) {
         for (key, mount @ VolumeMount { name, path, .. }) in covering_volumes(view, app, spec) {
             let has_files = view.state.volumes.layers_of(app.id).next().is_some();
             match node_of_oldest_replica(view, app)? {
-                Some(node) if mount.shared => shared.entry(key).or_default().push((spec, mount, node)),
+                Some(_) if stand_in_notice(view, app).is_some() => {
+                    let refusal = Refusal::Conflict(format!(
+                        "the new volume {name} would hide what the service has written to {path}, because the node \
+                         with its files is lost. Wait for that node, or give its files up with `bellows node rm`"
+                    ));
+                    return Err(refusal.of_app(spec, specs.len()));
+                }
+                Some(node) => writers.entry(key).or_default().push((spec, mount, node)),
                 // One that has finished would only finish again.
                 None if has_files && !app.runs.has_exited => {
                     let refusal = Refusal::Conflict(format!(
@@ -92,15 +127,15 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec]) -> Result<(), Re
         }
     }
 
-    let Some((key, writers)) = shared.pop_first() else { return Ok(()) };
+    let Some((key, writers)) = writers.into_iter().find(|(_, all)| all.len() > 1) else { return Ok(()) };
     let sources: Vec<_> = writers.iter().map(|(spec, mount, _)| format!("{}:{}", spec.name, mount.path)).collect();
     let (spec, mount, node) = writers[0];
     let node = view.node_name(view.model.volume_node(spec).unwrap_or(node));
     Err(Refusal::Conflict(format!(
         "the new volume {} would hide what the services have written to {}.\n  \
-         if they write nothing there that they need: add `:ro` to these mounts\n  \
+         if one of them only reads there: make its mount read-only, with `:ro` or `read_only`\n  \
          to take the files along: let them run but stop writing there, run `{}`, and apply the file\n  \
-         if they have no such folder: run that command with an empty local folder in place of theirs",
+         to start without their files: run that command with an empty local folder in place of theirs",
         mount.name,
         mount.path,
         fill_command(&key, &sources.join(" "), spec.volume_size(&mount.name), &format!(" --node {node}")),

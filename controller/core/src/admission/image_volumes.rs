@@ -31,10 +31,6 @@ pub(super) fn complete(
     if spec.job().is_some() {
         return Ok(None);
     }
-    // With a shared volume, the old replica would run until its successor is ready, which waits for the copy.
-    for (key, _) in volume_keys(spec).zip(spec.volumes()).filter(|(_, mount)| mount.shared) {
-        view.require_saved_files(&key)?;
-    }
     let current = view.model.app_named(spec).map(|app| &*app.current.spec);
     // They stay when a new image no longer has their `VOLUME`.
     let added_before = current.into_iter().flat_map(|current| {
@@ -43,8 +39,9 @@ pub(super) fn complete(
     let added_before: Vec<_> = added_before.collect();
     added_before.iter().try_for_each(|(_, mount)| check_not_replaced(view.model, spec, mount))?;
     added_before.iter().try_for_each(|(_, mount)| check_not_hidden(view.model, spec, mount))?;
-    if current.is_none() {
-        check_volumes_of_removed(view.model, spec, folders, names)?;
+    if let Some(removed) = view.model.removed_service(spec) {
+        let mut left = removed.volumes().iter().filter(|mount| is_for_image(removed, mount));
+        left.try_for_each(|mount| check_not_replaced(view.model, spec, mount))?;
     }
     let mut paths: Vec<String> = added_before.iter().map(|(_, mount)| mount.path.clone()).collect();
     paths.retain(|path| !spec.declares_folder(path));
@@ -53,7 +50,7 @@ pub(super) fn complete(
     if spec.most_replicas() > 1 {
         // Until the upgrade is complete, the file could not say `disposable`.
         let first = paths.first().or(missing.first().filter(|_| view.model.group.stores_new_data()));
-        return first.map_or(Ok(None), |path| Err(needs_choice(spec, path)));
+        return first.map_or_else(|| files_to_keep(view, spec, &[]), |path| Err(needs_choice(spec, path)));
     }
 
     // The order must not depend on the app's past, or the next `apply` would be a change.
@@ -154,21 +151,6 @@ pub(crate) fn is_added(spec: &AppSpec, mount: &VolumeMount) -> bool {
     is_for_image(spec, mount) && (mount.on_new_image == OnNewImage::Stop || is_of_compose)
 }
 
-/// Checks a new app against the volumes that a removed one of its name has had for these `VOLUME`s.
-fn check_volumes_of_removed(
-    model: &Model,
-    spec: &AppSpec,
-    folders: &[String],
-    names: Option<&ImageVolumeNames>,
-) -> Result<(), Refusal> {
-    let has_data = |mount: &VolumeMount| {
-        model.volumes.get(&object_key(&spec.tenant, &mount.name)).is_some_and(|record| record.is_created())
-            && spec.volumes().iter().all(|declared| declared.name != mount.name)
-    };
-    let mut left = folders.iter().map(|path| volume_for(model, spec, path, names).0).filter(has_data);
-    left.try_for_each(|mount| check_not_replaced(model, spec, &mount))
-}
-
 /// Refuses a volume without the data in place of one that Bellows has added, of which the file's author may not know.
 fn check_not_replaced(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Result<(), Refusal> {
     let covering = spec.volumes().iter().filter(|mount| is_within(&earlier.path, &mount.path));
@@ -177,7 +159,8 @@ fn check_not_replaced(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> R
         return Ok(());
     }
     let key = object_key(&spec.tenant, &mount.name);
-    let mut mounted = model.app_named(spec).into_iter().flat_map(|app| app.current.spec.volumes());
+    let before = model.app_named(spec).map(|app| &*app.current.spec).or_else(|| model.removed_service(spec));
+    let mut mounted = before.into_iter().flat_map(AppSpec::volumes);
     let (which, otherwise) = match mounted.find(|old| old.name == mount.name && old.path != mount.path) {
         // A corrected path: that volume was not prepared for this data.
         Some(old) => (
@@ -324,12 +307,13 @@ fn needs_choice(spec: &AppSpec, path: &str) -> Refusal {
 fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> Result<Option<KeptFiles>, Refusal> {
     let Some(app) = view.model.app_named(spec) else { return Ok(None) };
     let running = as_running(view.model, &app.serving().spec);
+    let covering = covering_volumes(view, app, spec);
     let mut unsaved = undeclared(&running, folders);
-    unsaved.extend(covering_volumes(view, app, spec).into_iter().map(|(_, mount)| mount.path.clone()));
-    let is_needed = |(key, mount): &(String, &VolumeMount)| {
-        !view.model.volumes.contains_key(key)
-            && !mount.shared
-            && unsaved.iter().any(|folder| overlaps(folder, &mount.path))
+    unsaved.extend(covering.iter().map(|(_, mount)| mount.path.clone()));
+    let is_needed = |(key, mount): &(String, &VolumeMount)| match mount.shared {
+        // `covered_files::check` has made sure that no other service has files for it.
+        true => covering.iter().any(|(other, _)| other == key),
+        false => !view.model.volumes.contains_key(key) && unsaved.iter().any(|folder| overlaps(folder, &mount.path)),
     };
     let needed: Vec<_> = volume_keys(spec).zip(spec.volumes()).filter(is_needed).collect();
     let filled = filled_volumes(view, &running, spec);
@@ -343,7 +327,8 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
         let is_free = |mount: &&&VolumeMount| {
             !earlier.declares_folder(&mount.path) && earlier.volumes().iter().all(|one| one.name != mount.name)
         };
-        let free: Vec<_> = mounts.iter().filter(is_free).filter(|_| earlier.most_replicas() <= 1).collect();
+        let free: Vec<_> =
+            mounts.iter().filter(is_free).filter(|one| one.shared || earlier.most_replicas() <= 1).collect();
         for mount in free {
             earlier.add_volume((*mount).clone(), spec.volume_size(&mount.name));
             earlier.release.recreates |= mount.shared && spec.release.recreates;

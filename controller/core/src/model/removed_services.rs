@@ -1,10 +1,9 @@
-//! Remembers where removed services had the volumes of their folders.
+//! Remembers where removed services had their volumes.
 //!
-//! A project that is removed, edited and applied again is then checked like one that is only edited.
+//! An app or a project that is removed, edited and applied again is then checked like one that is only edited.
 
 use bellows_types::AppSpec;
 use bellows_types::app::mounts::{FileMount, VolumeMount};
-use bellows_types::app::names::is_volume_of_folder;
 
 use super::apply::forget_oldest;
 use super::{Model, object_key};
@@ -18,12 +17,13 @@ impl Model {
     }
 
     pub(super) fn remember_removed_service(&mut self, spec: &AppSpec) {
-        let Some(project) = spec.template.project.as_ref().filter(|_| self.group.stores_new_data()) else { return };
+        if !self.group.stores_new_data() || spec.run_options().is_some() {
+            return;
+        }
         let mut kept = AppSpec { tenant: spec.tenant.clone(), name: spec.name.clone(), ..AppSpec::default() };
-        kept.template.project = Some(project.clone());
+        kept.template.project.clone_from(&spec.template.project);
         kept.template.like_docker = spec.template.like_docker.as_ref().map(|_| Box::default());
-        for mount in spec.volumes().iter().filter(|mount| !mount.read_only && is_volume_of_folder(project, &mount.name))
-        {
+        for mount in spec.volumes().iter().filter(|mount| !mount.read_only) {
             kept.add_volume(VolumeMount { gitignore: Vec::new(), ..mount.clone() }, spec.volume_size(&mount.name));
             let source = spec.template.main.mounts.files.iter().find(|file| file.path == mount.path);
             let without_content = |file: &FileMount| FileMount { path: file.path.clone(), ..FileMount::default() };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bellows_types::app::mounts::VolumeMount;
+use bellows_types::app::mounts::{OnNewImage, VolumeMount};
 use bellows_types::volume::{StoppedFolder, VolumeLabel};
 use bellows_types::{AppSpec, Bytes, Millis, NodeId, ReplicaId, RevisionNumber, Timestamp, VolumeGeneration, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,9 @@ pub struct UnsavedFolder {
 
 impl UnsavedFolder {
     pub fn of(app: &App, spec: &AppSpec, mount: &VolumeMount, spared: Option<(ReplicaId, u32)>) -> Self {
-        let folder = StoppedFolder { app: app.id, path: mount.path.clone() };
+        // The other volumes compare the next image with the files that they have got.
+        let only_if_changed = mount.on_new_image == OnNewImage::Keep && !spec.template.main.mounts.has_source(mount);
+        let folder = StoppedFolder { app: app.id, path: mount.path.clone(), only_if_changed };
         Self { folder, size: spec.volume_size(&mount.name), revision: app.current.number, spared }
     }
 }

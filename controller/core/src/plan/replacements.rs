@@ -7,9 +7,12 @@ use bellows_types::{AppId, Reason, ReplicaId};
 
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
+use crate::model::App;
 use crate::model::command::Refusal;
+use crate::model::volumes::shares_volume;
 use crate::plan::failures;
-use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot};
+use crate::plan::retire::{is_retirable, retire};
+use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
 
 /// Replaces one replica of an app at a time, because the replacements may fail for the same cause.
 pub fn replace_failing(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
@@ -35,6 +38,22 @@ pub fn replace_without_volume(ctx: &mut LeaderContext<'_>, app: AppId) {
     };
     let Some((slot, _)) = view.replicas_of(app).find(is_due) else { return };
     replace(ctx, slot, Reason::new("volume", format!("it has started without volume {key}, which gets its files now")));
+}
+
+/// Stops a replica whose files a shared volume is to get. Its successor and other apps wait for that volume, so no
+/// rollout would come to this stop.
+pub fn stop_for_shared_volume(ctx: &mut LeaderContext<'_>, declared: &App) {
+    let view = ctx.view();
+    let mut awaiting = view.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == declared.id);
+    let Some((key, _)) = awaiting.find(|(key, _)| shares_volume(&declared.current.spec, key)) else { return };
+    let reason = Reason::new("volume", format!("volume {key} gets its files"));
+    let home = view.model.volumes.get(key).map(|record| record.node);
+    let writers = view.replicas_of(declared.id).filter(|(_, one)| Some(one.node) == home && is_retirable(one));
+    for slot in writers.map(|(slot, _)| slot).collect::<Vec<_>>() {
+        // A current replica would be unparked again.
+        replace(ctx, slot, reason.clone());
+        retire(ctx, slot, RetirementCause::Drained, reason.clone(), None);
+    }
 }
 
 pub fn check_restart(view: &ClusterView<'_>, id: ReplicaId) -> Result<(), Refusal> {

@@ -1,5 +1,6 @@
 //! What the `VOLUME`s of an image become.
 
+mod added_volumes;
 mod stored_apps;
 
 use bellows_core::Config;
@@ -274,54 +275,4 @@ fn memory_around_a_folder_does_not_make_it_temporary() {
         cluster.accept(with_folders(spec.clone(), &["/cache/rows", "/run/lock"]));
         assert_eq!(volumes(&cluster, "db"), ["db--cache-rows:/cache/rows"]);
     }
-}
-
-fn with_own_volume(path: &str) -> AppSpec {
-    let mut spec = app("db", 1);
-    spec.add_volume(
-        VolumeMount { name: "own".to_owned(), path: path.to_owned(), ..Default::default() },
-        Bytes(4 << 30),
-    );
-    spec
-}
-
-#[test]
-fn a_volume_that_is_added_to_a_running_app_gets_its_files() {
-    let mut cluster = cluster();
-    let on = |node: &str, spec| {
-        let (label, values) = ("name".to_owned(), vec![node.to_owned()]);
-        AppSpec { constraints: vec![Constraint { label, operator: ConstraintOperator::In, values }], ..spec }
-    };
-    deploy(&mut cluster, apply(on("n1", app("db", 1))));
-    refuse(&mut cluster, apply(on("n2", with_own_volume("/rows"))), "replica on n1, but that node does not meet");
-
-    let notice = crate::rollbacks::notices(&mut cluster, apply(with_own_volume("/rows")));
-    assert_eq!(notice, "the new volume own gets the files that the running replica has in /rows");
-    deploy(&mut cluster, apply(with_own_volume("/rows")));
-    assert_eq!(create_volume(&mut cluster).1.map(|folder| folder.path).as_deref(), Some("/rows"));
-}
-
-#[test]
-fn a_corrected_mount_path_does_not_hide_the_volume_for_the_image() {
-    let mut cluster = cluster();
-    let notice = crate::rollbacks::notices(&mut cluster, with_folders(with_own_volume("/dtaa"), &["/data"]));
-    assert!(notice.contains("1 new volume for 4 GiB of disk space: db--data (4 GiB at /data on n"), "{notice}");
-    cluster.accept(with_folders(with_own_volume("/dtaa"), &["/data"]));
-
-    let corrected = || with_folders(with_own_volume("/data"), &["/data"]);
-    refuse(&mut cluster, corrected(), "is in volume db--data, and volume own has the files of /dtaa instead");
-    cluster.accept(with_folders(app("db", 1), &["/data"]));
-    cluster.accept(corrected());
-}
-
-#[test]
-fn a_new_volume_does_not_hide_the_one_that_a_removed_app_has_had_for_its_image() {
-    let mut cluster = cluster();
-    deploy(&mut cluster, with_folders(app("db", 1), &["/data"]));
-    create_volume(&mut cluster);
-    deploy(&mut cluster, crate::support::app::remove("db"));
-    refuse(&mut cluster, with_folders(with_own_volume("/data"), &["/data"]), "`name: db--data`");
-
-    cluster.accept(Request::RemoveVolume { key: "default/db--data".to_owned() });
-    cluster.accept(with_folders(with_own_volume("/data"), &["/data"]));
 }

@@ -78,7 +78,7 @@ fn kept_files() -> impl Strategy<Value = Change> {
     let declaration = (spec(), digest()).prop_map(|(spec, digest)| AppDeclaration { spec, digest, expected: None });
     let revisions = btree_map(any::<u32>().prop_map(RevisionNumber), declaration, 0..2);
     let volume = (any::<(u32, u32, u64)>(), word()).prop_map(|((node, app, size), path)| {
-        let folder = volume::StoppedFolder { app: AppId(app), path };
+        let folder = volume::StoppedFolder { app: AppId(app), path, only_if_changed: app % 2 == 1 };
         (NodeId(node), UnsavedFolder { folder, size: Bytes(size), revision: RevisionNumber(node ^ app), spared: None })
     });
     let volumes = btree_map(word(), volume, 0..3);
@@ -433,7 +433,7 @@ proptest! {
 #[test]
 fn the_last_backup_and_successors_are_restored() {
     let backup = bellows_core::model::volumes::LastBackup { at: Timestamp(7), volumes: ["a/b".to_owned()].into() };
-    let folder = volume::StoppedFolder { app: AppId(3), path: "/data".to_owned() };
+    let folder = volume::StoppedFolder { app: AppId(3), path: "/data".to_owned(), only_if_changed: true };
     let unsaved =
         UnsavedFolder { folder, size: Bytes(5), revision: RevisionNumber(3), spared: Some((Default::default(), 2)) };
     let with_backup =

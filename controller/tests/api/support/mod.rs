@@ -459,7 +459,10 @@ fn changed(mut report: node::ReplicaReport, action: &node::order::Action) -> nod
             let exit = Some(types::ended::Exit::Code(0));
             report.ended = Some(types::Ended { exit, why: Some(why), at_unix_ms: 1, wanted: true });
         }
-        node::order::Action::Start(_) | node::order::Action::Standby(_) | node::order::Action::Wake(_) => {
+        node::order::Action::Start(_)
+        | node::order::Action::HoldFiles(_)
+        | node::order::Action::Standby(_)
+        | node::order::Action::Wake(_) => {
             unreachable!("handled by started")
         }
     }

@@ -97,8 +97,13 @@ impl Simulation {
             }
             7 => Some(Request::Revise { tenant, name, roll_back_to: Some(0), folders: Default::default() }),
             8 if self.data.revision.is_multiple_of(2) => {
-                let mount =
-                    VolumeMount { name: format!("{name}--data"), path: FOLDER.to_owned(), ..Default::default() };
+                let shared = self.data.revision.is_multiple_of(4);
+                let mount = VolumeMount {
+                    name: format!("{name}--data"),
+                    path: FOLDER.to_owned(),
+                    shared,
+                    ..Default::default()
+                };
                 let mut declared = spec(name, self.data.revision);
                 declared.add_volume(mount, Bytes(DEFAULT_VOLUME_BYTES));
                 Some(Request::apply([declared]))

@@ -130,6 +130,12 @@ impl Simulation {
         self.data.layers.held.remove(&(server, replica));
     }
 
+    pub(crate) fn hold_temporary_layer(&mut self, server: ServerIndex, replica: ReplicaId) {
+        if self.data.layers.temporary.contains_key(&(server, replica)) {
+            self.data.layers.held.insert((server, replica), self.servers[server].boot_id());
+        }
+    }
+
     pub(crate) fn held_replicas(&self, server: ServerIndex) -> Vec<ReplicaId> {
         let boot = self.servers[server].boot_id();
         let held = self.data.layers.held.iter().filter(|((at, _), since)| *at == server && **since == boot);
@@ -150,7 +156,7 @@ impl Simulation {
 
     pub(super) fn writes_of(&mut self, server: ServerIndex, folder: Option<&StoppedFolder>) -> Writes {
         let holder = folder.and_then(|folder| self.servers[server].agent.as_ref()?.holder_of_files(folder.app));
-        self.data.layers.held.extend(holder.map(|replica| ((server, replica), self.servers[server].boot_id())));
+        holder.into_iter().for_each(|replica| self.hold_temporary_layer(server, replica));
         let kept = holder.and_then(|replica| self.data.layers.temporary.get(&(server, replica))).cloned();
         kept.inspect(|_| self.counts.count("volumes created from a stopped replica")).unwrap_or_default()
     }

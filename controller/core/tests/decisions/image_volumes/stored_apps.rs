@@ -29,7 +29,7 @@ fn a_stored_app_gets_its_volume_from_its_replica_when_that_has_stopped() {
     assert_eq!(cluster.running(cluster.app("wiki")), [], "the successor waits");
     assert!(cluster.agents[&home].replicas.contains_key(&running[0]), "an acknowledgement would delete the layer");
 
-    let folder = StoppedFolder { app: cluster.app("wiki"), path: "/data".to_owned() };
+    let folder = StoppedFolder { app: cluster.app("wiki"), path: "/data".to_owned(), only_if_changed: false };
     assert_eq!(create_volume(&mut cluster), (home, Some(folder)));
     assert_eq!(cluster.running(cluster.app("wiki")).len(), 1);
     assert!(!cluster.agents[&home].replicas.contains_key(&running[0]));
@@ -69,13 +69,24 @@ fn a_volume_is_not_used_before_it_has_the_files_and_gets_them_from_a_removed_app
     refuse(&mut cluster, restore, "bellows restart wiki");
     let node = cluster.core.view().node_name(cluster.core.view().volumes()[0].node);
     refuse(&mut cluster, Request::RemoveNode { node }, "bellows restart wiki");
-    let mut shared = stored(&cluster, "wiki");
-    shared.template.main.mounts.volumes[0].shared = true;
-    refuse(&mut cluster, apply(shared), "bellows restart wiki");
 
     deploy(&mut cluster, Request::Remove { tenant: "default".to_owned(), name: "wiki".to_owned(), expected: None });
-    assert_eq!(create_volume(&mut cluster).1, Some(StoppedFolder { app: id, path: "/data".to_owned() }));
+    assert_eq!(
+        create_volume(&mut cluster).1,
+        Some(StoppedFolder { app: id, path: "/data".to_owned(), only_if_changed: false })
+    );
     assert_eq!(cluster.core.model().unsaved_folders.len(), 0);
+}
+
+#[test]
+fn a_volume_that_becomes_shared_before_it_has_the_files_gets_them() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(app("wiki", 1)));
+    complete(&mut cluster, "wiki");
+    let mut shared = stored(&cluster, "wiki");
+    shared.template.main.mounts.volumes[0].shared = true;
+    deploy(&mut cluster, apply(shared));
+    assert!(create_volume(&mut cluster).1.is_some());
 }
 
 #[test]

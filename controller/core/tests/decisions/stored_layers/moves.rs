@@ -148,6 +148,11 @@ fn a_service_returns_to_its_files_with_their_node_and_those_of_its_stand_in_are_
         report(&mut cluster, other, HeldLayer::new(layer, stand_in));
         let warning = cluster.core.view().app(layer.app).and_then(|row| row.warning);
         assert_eq!(warning.map(|why| why.code.to_string()).as_deref(), Some("stand_in"));
+        let mut with_volume = service();
+        let mount = VolumeMount { name: "db".to_owned(), path: "/db".to_owned(), ..Default::default() };
+        with_volume.add_volume(mount, Bytes(1 << 30));
+        let outcome = format!("{:?}", cluster.request(apply(with_volume)));
+        assert!(outcome.contains("the node with its files is lost"), "{outcome}");
 
         if has_rebooted {
             let now = cluster.core.now();

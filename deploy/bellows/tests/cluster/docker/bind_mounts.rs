@@ -275,14 +275,13 @@ fn a_mounted_build_context_takes_over_what_the_service_has_written_there() {
     assert_eq!(shell(cli, "shop-web", "echo -n own- >/app/settings; echo -n upload >/app/upload"), "");
 
     write_file(&["web", "worker"], "rw");
-    let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
-    assert!(refusal.contains("`bellows volume fill shop--dir-web shop-web:/app --node"), "{refusal}");
     // A new image changes only the files in which it differs from the replica's.
-    write_file(&["web"], "rw");
     project.write("web/Dockerfile", "FROM scratch\nCOPY . /app\nCOPY busybox /bin/sh\nCOPY busybox /bin/\n# two\n");
     project.must("apply -f . --build --wait");
     let script = "cd /app; busybox cat settings upload; busybox tail -n 1 Dockerfile";
-    assert_eq!(shell(cli, "shop-web", script), "own-upload# two\n");
+    for app in ["shop-web", "shop-worker"] {
+        assert_eq!(shell(cli, app, script), "own-upload# two\n");
+    }
 
     assert!(cli.run(&["run", "shop-web", "--", "sh", "-c", ": >/app/task"]).status.success());
 

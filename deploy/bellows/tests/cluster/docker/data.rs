@@ -208,3 +208,23 @@ fn an_earlier_mount_leaves_nothing_in_the_files_of_a_service() {
     }
     project.cluster.end();
 }
+
+#[test]
+fn a_new_volume_gets_the_files_of_the_new_image_unless_the_replica_has_changed_that_folder() {
+    machine(&["busybox", "mkfs.ext4", "umoci"]);
+    let cluster = with_busybox(&["--nodes", "1"]);
+    let cli = &cluster.dev.cli;
+    let work = tempfile::tempdir().expect("a temporary folder");
+    for name in ["one", "two"] {
+        let archive = images::busybox_with_volume(&work.path().join(name), name);
+        cli.json(&["image", "load", &archive.to_string_lossy(), "--name", name]);
+    }
+    for (name, write, expected) in [("code", ":", "two"), ("wiki", "echo -n -mine >/www/page", "one-mine")] {
+        let app = format!("name: {name}, command: [sleep, '999'], stop_grace: 0s");
+        cli.apply(&format!("{{{app}, image: one, disposable: [/www]}}"), &["--wait"]);
+        assert_eq!(shell(cli, name, write), "");
+        cli.apply(&format!("{{{app}, image: two, volumes: [{{name: {name}, path: /www, size: 16Mi}}]}}"), &["--wait"]);
+        assert_eq!(shell(cli, name, "cat /www/*"), expected);
+    }
+    cluster.end();
+}

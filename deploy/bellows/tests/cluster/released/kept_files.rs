@@ -184,3 +184,33 @@ fn a_service_with_a_large_mount_in_its_image_keeps_its_files_at_the_next_apply()
     cli.json(&words("rm shop-blog --wait"));
     cluster.end();
 }
+
+#[test(alone)]
+fn a_replica_that_ends_while_its_agent_is_down_loses_nothing() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    // Only the first replica ignores its stop signal.
+    let script = "trap \"test -e /www/stopping && exit; : >/www/stopping\" TERM; while :; do sleep 999 & wait; done";
+    let file = format!("{{name: wiki, image: one, command: [sh, -c, '{script}'], stop_grace: 5m}}");
+    let service = format!("{{image: busybox, command: [sh, -c, '{script}'], stop_grace_period: 5m}}");
+    let project = format!("{{name: shop, services: {{blog: {service}}}}}");
+    let apps = ["wiki", "shop-blog"];
+    let write = |old: &Cli| apps.iter().for_each(|app| assert_eq!(shell(old, app, "echo -n mine >/www/own"), ""));
+    let mut cluster = upgraded(folder.path(), &[&file, &project], write);
+    let cli = cluster.cli.clone();
+    eventually(|| (cli.rows(&words("volume ls")).len() == 1).then_some(()).ok_or("there is no volume".to_owned()));
+    let programs = cluster.replica_processes().programs;
+
+    apps.iter().for_each(|app| drop(cli.json(&["restart", app])));
+    for program in &programs {
+        let mark = format!("/proc/{}/root/www/stopping", program.process.pid);
+        eventually(|| fs::metadata(&mark).map(drop).map_err(|error| error.to_string()));
+    }
+    cluster.agents[0].kill();
+    programs.iter().for_each(|program| kill_process(program.process));
+    cluster.agents[0].start_again();
+    for app in apps {
+        until_prints(&cli, app, "cat /www/own", "mine");
+        cli.json(&["rm", app, "--wait"]);
+    }
+    cluster.end();
+}
