@@ -34,7 +34,9 @@ pub(super) fn covering_volumes<'s>(
         // Version 0.4 has also left a large part of the build context to the image.
         let is_of_build =
             |file: &FileMount| file.packed.is_some() && running.template.main.image.starts_with(BUILT_PREFIX);
-        view.model.group.stores_new_data() && source.map_or(!mount.no_copy, is_of_build)
+        // A bind mount of an empty folder has `copy: false` without its author's wish.
+        let may_have_files = !mount.no_copy || is_for_folder(spec, mount);
+        view.model.group.stores_new_data() && source.map_or(may_have_files, is_of_build)
     };
     // A part of the build context gets a volume of its own if another service mounts it.
     let is_in_context = |mount: &VolumeMount| {
@@ -65,7 +67,7 @@ fn is_of_image(running: &AppSpec, spec: &AppSpec, mount: &VolumeMount) -> bool {
     mount.on_new_image == OnNewImage::Update || was_built_in(running, spec, &mount.path)
 }
 
-fn writes_to_layer(running: &AppSpec, mount: &VolumeMount) -> bool {
+pub(super) fn writes_to_layer(running: &AppSpec, mount: &VolumeMount) -> bool {
     let has_one_set_of_files = running.layer_spec().is_some() || running.most_replicas() <= 1;
     has_one_set_of_files && running.job().is_none() && !running.declares_folder(&mount.path)
 }

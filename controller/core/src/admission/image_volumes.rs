@@ -31,18 +31,15 @@ pub(super) fn complete(
     if spec.job().is_some() {
         return Ok(None);
     }
-    let current = view.model.app_named(spec).map(|app| &*app.current.spec);
-    // They stay when a new image no longer has their `VOLUME`.
+    let removed = || view.model.removed_service(spec).filter(|_| spec.most_replicas() <= 1);
+    let current = view.model.app_named(spec).map(|app| &*app.current.spec).or_else(removed);
+    // They stay when a new image no longer has their `VOLUME`, and through a removal of the app.
     let added_before = current.into_iter().flat_map(|current| {
         current.volumes().iter().filter(move |mount| is_for_image(current, mount)).map(move |mount| (current, mount))
     });
     let added_before: Vec<_> = added_before.collect();
     added_before.iter().try_for_each(|(_, mount)| check_not_replaced(view.model, spec, mount))?;
     added_before.iter().try_for_each(|(_, mount)| check_not_hidden(view.model, spec, mount))?;
-    if let Some(removed) = view.model.removed_service(spec) {
-        let mut left = removed.volumes().iter().filter(|mount| is_for_image(removed, mount));
-        left.try_for_each(|mount| check_not_replaced(view.model, spec, mount))?;
-    }
     let mut paths: Vec<String> = added_before.iter().map(|(_, mount)| mount.path.clone()).collect();
     paths.retain(|path| !spec.declares_folder(path));
 

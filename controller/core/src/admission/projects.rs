@@ -199,7 +199,10 @@ pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
     let before = &app.current.spec;
     let taken_over = super::covered_files::covering_volumes(view, app, spec);
     let mounts = &spec.template.main.mounts;
-    let starts_without = |new: &&VolumeMount| (new.shared || new.no_copy) && new.on_new_image != OnNewImage::Update;
+    let starts_without = |new: &&VolumeMount| {
+        let exists = view.model.volumes.contains_key(&object_key(&spec.tenant, &new.name));
+        (exists || new.shared || new.no_copy) && new.on_new_image != OnNewImage::Update
+    };
     let folders = mounts.files.iter().filter(|file| file.entries.is_some()).map(|file| &file.path);
     let paths: BTreeSet<_> = folders.chain(mounts.volumes.iter().filter(starts_without).map(|new| &new.path)).collect();
     let is_new = |new: &&String| {
@@ -210,12 +213,21 @@ pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
         let contexts = spec.volumes().iter().filter(|new| new.on_new_image == OnNewImage::Update);
         let around = before.volumes().iter().chain(contexts).filter(|old| !old.read_only && is_within(path, &old.path));
         match around.max_by_key(|old| old.path.len()) {
-            Some(VolumeMount { name, .. }) => {
-                Some(format!("the new mount hides what volume {name} has at {path}; those files stay in that volume and its backups"))
+            Some(VolumeMount { name, .. }) => Some(format!(
+                "the new mount hides what volume {name} has at {path}; those files stay in that volume and its backups"
+            )),
+            None if before.declares_folder(path) => None,
+            None if before.has_layer_of(spec) => Some(format!(
+                "the new mount hides what the service may have written to {path}; until its next new image or environment, those files are back if you remove it"
+            )),
+            None => {
+                let mut volumes = spec.volumes().iter().filter(|new| new.path == *path && !new.read_only);
+                let mount = volumes.find(|new| super::covered_files::writes_to_layer(before, new))?;
+                Some(format!(
+                    "volume {} does not get what the replica may have written to {path}; those files end with it",
+                    mount.name
+                ))
             }
-            None => (before.has_layer_of(spec) && !before.declares_folder(path)).then(|| {
-                format!("the new mount hides what the service may have written to {path}; until its next new image or environment, those files are back if you remove it")
-            }),
         }
     };
     paths.into_iter().filter(is_new).filter_map(notice).collect()

@@ -47,7 +47,8 @@ pub fn stop_for_shared_volume(ctx: &mut LeaderContext<'_>, declared: &App) {
     let mut awaiting = view.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == declared.id);
     let Some((key, _)) = awaiting.find(|(key, _)| shares_volume(&declared.current.spec, key)) else { return };
     let reason = Reason::new("volume", format!("volume {key} gets its files"));
-    let home = view.model.volumes.get(key).map(|record| record.node);
+    // An outdated agent would delete the files.
+    let home = view.model.volumes.get(key).map(|record| record.node).filter(|node| !view.has_previous_agent(*node));
     let writers = view.replicas_of(declared.id).filter(|(_, one)| Some(one.node) == home && is_retirable(one));
     for slot in writers.map(|(slot, _)| slot).collect::<Vec<_>>() {
         // A current replica would be unparked again.

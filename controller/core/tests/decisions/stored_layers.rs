@@ -280,6 +280,20 @@ fn a_stopped_service_that_a_restored_backup_lacks_can_adopt_its_files_when_it_is
 }
 
 #[test]
+fn a_rollback_leaves_a_stopped_service_stopped() {
+    let (mut cluster, _) = cluster();
+    deploy(&mut cluster, apply(service().with_template(|template| template.main.args = vec!["2".to_owned()])));
+    deploy(&mut cluster, set_stopped(true));
+    let (tenant, name) = ("default".to_owned(), "blog".to_owned());
+    deploy(&mut cluster, Request::Revise { tenant, name, roll_back_to: Some(0), folders: Default::default() });
+    assert_eq!(nodes(&cluster), []);
+
+    deploy(&mut cluster, set_stopped(false));
+    assert_eq!(nodes(&cluster).len(), 1);
+    assert!(cluster.core.model().apps[&cluster.app("blog")].serving().spec.template.main.args.is_empty());
+}
+
+#[test]
 fn a_new_volume_hides_no_files_of_a_stopped_service() {
     let (mut cluster, _) = cluster();
     let mut spec = service();

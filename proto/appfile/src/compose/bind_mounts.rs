@@ -128,7 +128,26 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
             "{shown} has data, which a later `apply` could overwrite; add `:ro` for a copy, or {fill}"
         ));
     }
+    if is_writable && matches!(translation, BindTranslation::Volume { .. }) {
+        refuse_files_of_root(draft, mount, source)?;
+    }
     Ok(translation)
+}
+
+/// Under Docker, a web server cannot serve such a file. In a volume it belongs to the service's user.
+fn refuse_files_of_root(draft: &AppDraft<'_>, mount: &Tree, source: &Path) -> ComposeResult {
+    let is_private =
+        |found: &walkdir::DirEntry| found.metadata().is_ok_and(|own| own.uid() == 0 && own.mode() & 0o044 == 0);
+    // The folder is read again, with messages, when it is copied.
+    let first = walkdir::WalkDir::new(source).into_iter().flatten().find(is_private);
+    // Only a service that runs as root can use a folder that is private as a whole.
+    let Some(file) = first.filter(|found| found.depth() > 0) else { return Ok(()) };
+    let file = Path::new(".").join(draft.project.shown(file.path())).display().to_string();
+    mount.refuse(format!(
+        "only root can read {file}, but in the volume it would belong to the service's user. Move it out of the folder, \
+         add `:ro` to this mount, or run `chmod g+r {}` if the service may read it",
+        shell_word(&file)
+    ))
 }
 
 fn refuse_built_database(draft: &AppDraft<'_>, mount: &Tree, context: &Path) -> ComposeResult {

@@ -37,9 +37,11 @@ impl Application<'_> {
         let mut outcomes: Vec<Outcome> = removed.iter().filter_map(|id| self.remove_by_id(*id)).collect();
         new_volumes.iter().for_each(|(key, node)| self.add_volume(key, *node));
         for app in apps {
-            // Only operators apply apps together, so no new secret and no automatic rollback starts a stopped one.
+            // Only operators apply apps together, so no new secret starts a stopped one. Nor does a rollback.
             outcomes.push(match self.declare(&app.spec, app.digest, None, is_rollback)? {
-                Outcome::App { app, .. } if self.end_stop(app) => self.outcome_of_stop(app, Some("started")),
+                Outcome::App { app, .. } if !is_rollback && self.end_stop(app) => {
+                    self.outcome_of_stop(app, Some("started"))
+                }
                 outcome => outcome,
             });
         }

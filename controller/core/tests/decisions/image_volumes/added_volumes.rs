@@ -94,3 +94,39 @@ fn a_shared_volume_gets_the_files_of_its_only_writer() {
         assert_eq!(cluster.running(cluster.app("web")).len(), replicas as usize);
     }
 }
+
+#[test]
+fn an_app_that_was_removed_gets_its_volume_again_whatever_its_image_declares() {
+    for (folders, expected) in
+        [(&[][..], &["db--pg-data:/pg/data"][..]), (&["/pg"], &["db--pg:/pg", "db--pg-data:/pg/data"])]
+    {
+        let mut cluster = cluster();
+        deploy(&mut cluster, with_folders(app("db", 1), &["/pg/data"]));
+        create_volume(&mut cluster);
+        deploy(&mut cluster, crate::support::app::remove("db"));
+        cluster.accept(with_folders(app("db", 1), folders));
+        assert_eq!(volumes(&cluster, "db"), expected);
+    }
+}
+
+#[test]
+fn the_volume_of_an_empty_folder_gets_the_files_of_the_replica() {
+    let mut cluster = cluster();
+    let plain = app("shop-db", 1).with_template(|template| template.project = Some("shop".to_owned()));
+    deploy(&mut cluster, apply(plain.clone()));
+    let mut spec = plain.with_template(|template| template.main.args = vec!["2".to_owned()]);
+    let (name, path) = ("shop--dir-data".to_owned(), "/rows".to_owned());
+    spec.add_volume(VolumeMount { name, path, no_copy: true, ..Default::default() }, Bytes(4 << 30));
+    deploy(&mut cluster, apply(spec));
+    assert!(create_volume(&mut cluster).1.is_some_and(|folder| folder.only_if_changed));
+}
+
+#[test]
+fn a_volume_that_exists_is_said_to_get_no_files() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(with_own_volume("/rows")));
+    create_volume(&mut cluster);
+    deploy(&mut cluster, apply(app("db", 1)));
+    let notice = crate::rollbacks::notices(&mut cluster, apply(with_own_volume("/rows")));
+    assert!(notice.starts_with("volume own does not get what the replica may have written to /rows"), "{notice}");
+}

@@ -67,6 +67,11 @@ fn writable_folders_belong_to_the_user_that_the_service_becomes_and_a_large_one_
     // What the service has written stays beside a local file, and with the advice for a local database.
     assert_eq!(shell(cli, "shop-web", "echo -n live >/www/uploads/photo"), "");
     project.write("uploads/local", "local-");
+    let set_mode = |mode| fs::set_permissions(project.path("uploads/local"), fs::Permissions::from_mode(mode));
+    set_mode(0o600).expect("its owner");
+    let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
+    assert!(refusal.contains("only root can read ./uploads/local"), "{refusal}");
+    set_mode(0o640).expect("its owner");
     project.must("apply -f . --wait");
     project.write("uploads/dump.rdb", "");
     let refusal = text(&project.command("apply -f .").output().expect("it was built").stderr);
