@@ -43,15 +43,15 @@ fn writable_folders_belong_to_the_user_that_the_service_becomes_and_a_large_one_
         "FROM scratch\nCOPY busybox /bin/sh\nCOPY busybox /bin/\nCOPY --chown=33:33 busybox /www/\nVOLUME /www\n",
     );
     project.must("image build -t localhost/base web");
-    let mounts = "[./themes:/www/themes, ./conf:/conf, ./cache:/cache, ./uploads:/www/uploads, ./out:/out]";
+    let mounts = "[./themes:/www/themes, ./conf:/conf, ./pages:/cache, ./uploads:/www/uploads, ./out:/out]";
     let service = format!("{{image: localhost/base, init: true, command: busybox sleep 999, volumes: {mounts}}}");
-    let volumes = ["dir-themes", "dir-conf", "dir-cache", "dir-uploads", "dir-out", "web--www"]
+    let volumes = ["dir-themes", "dir-conf", "dir-pages", "dir-uploads", "dir-out", "web--www"]
         .map(|name| format!("{name}: {{x-bellows: {{size: 16Mi}}}}"))
         .join(", ");
     project.write("compose.yaml", &format!("{{name: shop, services: {{web: {service}}}, volumes: {{{volumes}}}}}"));
-    ["themes/a", "conf/a", "cache/sub/a"].iter().for_each(|name| project.write(name, "a"));
+    ["themes/a", "conf/a", "pages/sub/a"].iter().for_each(|name| project.write(name, "a"));
     fs::create_dir(project.path("out")).expect("writable");
-    for (folder, owner) in [("cache/sub", 82), ("out", 83)] {
+    for (folder, owner) in [("pages/sub", 82), ("out", 83)] {
         lchown(project.path(folder), Some(owner), Some(owner)).expect("the test runs as root");
     }
 
