@@ -111,6 +111,13 @@ impl<'a> ClusterView<'a> {
         unsaved.any(|(key, _)| self.model.volumes.get(key).is_some_and(|record| record.node == node))
     }
 
+    /// Returns a shared volume that has yet to get the files of the app's replica. No revision of the app runs until then.
+    pub fn unsaved_shared_volume(&self, app: AppId) -> Option<&str> {
+        let mut unsaved = self.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == app);
+        let is_shared = |key| self.model.apps.get(&app).is_some_and(|one| shares_volume(&one.current.spec, key));
+        unsaved.find(|(key, _)| is_shared(key)).map(|(key, _)| key.as_str())
+    }
+
     /// Returns whether the replica's files must outlast its agent once it is stopped.
     pub fn must_hold_files(&self, replica: ReplicaId, node: NodeId) -> bool {
         let is_awaited = self.state.replicas.get(replica).is_some_and(|one| self.has_files_to_save(one.app, node));
@@ -162,6 +169,7 @@ impl<'a> ClusterView<'a> {
             .find_map(obstacle)
             .or_else(|| self.forgotten_volume(spec))
             .or_else(|| self.awaited_image_volume(app))
+            .or_else(|| self.unsaved_shared_volume(app).map(|key| format!("volume {key} is getting its files")))
     }
 
     /// A restored spec may be older than the volume that has got the files of its image's `VOLUME`.

@@ -87,6 +87,16 @@ pub(super) fn check_moved(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), 
     };
     for new in spec.volumes().iter().filter(|new| !new.read_only && !new.no_copy && writes_to_layer(&running, new)) {
         let Some(old) = running.volumes().iter().find(|old| old.name == new.name && is_new_path(new)) else { continue };
+        // No takeover would include the files of the volume within that folder.
+        if is_within(&old.path, &new.path) {
+            return Err(Refusal::Conflict(format!(
+                "volume {} has the files of {inner}, and at {outer} the service would not find them. Keep it at {inner}; \
+                 to keep the other files of {outer} too, add a second volume there",
+                new.name,
+                inner = old.path,
+                outer = new.path,
+            )));
+        }
         return Err(Refusal::Conflict(format!(
             "volume {name} has the files of {}, and would hide what the service has written to {path}.\n  \
              if that path was a mistake: give the volume another name, and it takes over the files in {path}\n  \
@@ -113,9 +123,16 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec]) -> Result<(), Re
                     ));
                     return Err(refusal.of_app(spec, specs.len()));
                 }
+                // The agent keeps the files of whichever stops last.
+                Some(_) if view.replicas_of(app.id).filter(|(_, one)| !one.was_never_ready()).count() > 1 => {
+                    let refusal = Refusal::Conflict(format!(
+                        "the new volume {name} can get the files in {path} of only one replica, and the service has \
+                         several now. Let its rollout end, or scale it to one, and apply the file again"
+                    ));
+                    return Err(refusal.of_app(spec, specs.len()));
+                }
                 Some(node) => writers.entry(key).or_default().push((spec, mount, node)),
-                // One that has finished would only finish again.
-                None if has_files && !app.runs.has_exited => {
+                None if has_files => {
                     let refusal = Refusal::Conflict(format!(
                         "the new volume {name} would hide what the service has written to {path}, unless it runs.\n  \
                          to take the files along: start it, with `bellows project start` or `bellows scale`, and apply the file again\n  \

@@ -24,7 +24,8 @@ pub(super) fn describe(
     describe_disk_space(view, apps, new);
     let filled: BTreeMap<_, _> = kept_files.iter().flat_map(|kept| &kept.volumes).collect();
     for AdmittedApp { spec, notices, .. } in apps {
-        let taking_over = volume_keys(spec).zip(spec.volumes()).filter(|(key, _)| filled.contains_key(key));
+        let taking_over =
+            volume_keys(spec).zip(spec.volumes()).filter(|(key, mount)| !mount.read_only && filled.contains_key(key));
         notices.extend(taking_over.map(|(_, VolumeMount { name, path, .. })| {
             format!("the new volume {name} gets the files that the running replica has in {path}")
         }));

@@ -7,9 +7,7 @@ use bellows_types::{AppId, Reason, ReplicaId};
 
 use crate::context::{ClusterView, EventSubject, LeaderContext};
 use crate::effect::EventKind;
-use crate::model::App;
 use crate::model::command::Refusal;
-use crate::model::volumes::shares_volume;
 use crate::plan::failures;
 use crate::plan::retire::{is_retirable, retire};
 use crate::state::replica::{OwnershipStatus, Replica, ReplicaRole, ReplicaSlot, RetirementCause};
@@ -42,14 +40,13 @@ pub fn replace_without_volume(ctx: &mut LeaderContext<'_>, app: AppId) {
 
 /// Stops a replica whose files a shared volume is to get. Its successor and other apps wait for that volume, so no
 /// rollout would come to this stop.
-pub fn stop_for_shared_volume(ctx: &mut LeaderContext<'_>, declared: &App) {
+pub fn stop_for_shared_volume(ctx: &mut LeaderContext<'_>, app: AppId) {
     let view = ctx.view();
-    let mut awaiting = view.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == declared.id);
-    let Some((key, _)) = awaiting.find(|(key, _)| shares_volume(&declared.current.spec, key)) else { return };
+    let Some(key) = view.unsaved_shared_volume(app) else { return };
     let reason = Reason::new("volume", format!("volume {key} gets its files"));
     // An outdated agent would delete the files.
     let home = view.model.volumes.get(key).map(|record| record.node).filter(|node| !view.has_previous_agent(*node));
-    let writers = view.replicas_of(declared.id).filter(|(_, one)| Some(one.node) == home && is_retirable(one));
+    let writers = view.replicas_of(app).filter(|(_, one)| Some(one.node) == home && is_retirable(one));
     for slot in writers.map(|(slot, _)| slot).collect::<Vec<_>>() {
         // A current replica would be unparked again.
         replace(ctx, slot, reason.clone());

@@ -73,7 +73,7 @@ fn follow_up(ctx: &mut LeaderContext<'_>, declared: &App, features: Features) ->
     let app = declared.id;
     crate::routing::mark_asleep(ctx, app);
     super::shutdown::save_files(ctx, app);
-    super::replacements::stop_for_shared_volume(ctx, declared);
+    super::replacements::stop_for_shared_volume(ctx, app);
     if declared.stops_first() {
         super::replacements::replace_without_volume(ctx, app);
     }

@@ -130,3 +130,31 @@ fn a_volume_that_exists_is_said_to_get_no_files() {
     let notice = crate::rollbacks::notices(&mut cluster, apply(with_own_volume("/rows")));
     assert!(notice.starts_with("volume own does not get what the replica may have written to /rows"), "{notice}");
 }
+
+#[test]
+fn no_earlier_revision_starts_while_a_shared_volume_waits_for_the_files() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(AppSpec { disposable: vec!["/rows".to_owned()], ..app("db", 1) }));
+    deploy(&mut cluster, apply(with_own_volume("/rows").with_template(|one| one.main.mounts.volumes[0].shared = true)));
+    assert_eq!(cluster.running(cluster.app("db")), []);
+    assert!(create_volume(&mut cluster).1.is_some());
+    assert_eq!(cluster.running(cluster.app("db")).len(), 1);
+}
+
+#[test]
+fn no_volume_takes_over_the_files_of_one_of_several_replicas() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(app("db", 1)));
+    deploy(&mut cluster, scale("db", 2));
+    refuse(&mut cluster, apply(with_own_volume("/rows")), "scale it to one");
+    deploy(&mut cluster, scale("db", 1));
+    cluster.accept(apply(with_own_volume("/rows")));
+}
+
+#[test]
+fn a_volume_is_not_advised_to_move_to_the_folder_around_it() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(with_own_volume("/pg/data")));
+    create_volume(&mut cluster);
+    refuse(&mut cluster, apply(with_own_volume("/pg")), "Keep it at /pg/data");
+}
