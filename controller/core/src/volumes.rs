@@ -107,13 +107,13 @@ impl<'a> ClusterView<'a> {
 
     /// Returns whether a volume on the node has yet to get the files of the app's replica.
     pub fn has_files_to_save(&self, app: AppId, node: NodeId) -> bool {
-        let mut unsaved = self.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == app);
+        let mut unsaved = self.model.unsaved_folders_of(app);
         unsaved.any(|(key, _)| self.model.volumes.get(key).is_some_and(|record| record.node == node))
     }
 
     /// Returns a shared volume that has yet to get the files of the app's replica. No revision of the app runs until then.
     pub fn unsaved_shared_volume(&self, app: AppId) -> Option<&str> {
-        let mut unsaved = self.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == app);
+        let mut unsaved = self.model.unsaved_folders_of(app);
         let is_shared = |key| self.model.apps.get(&app).is_some_and(|one| shares_volume(&one.current.spec, key));
         unsaved.find(|(key, _)| is_shared(key)).map(|(key, _)| key.as_str())
     }

@@ -115,34 +115,29 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec]) -> Result<(), Re
     for (app, spec) in specs.iter().filter_map(|spec| Some((view.model.app_named(spec)?, *spec))) {
         for (key, mount @ VolumeMount { name, path, .. }) in covering_volumes(view, app, spec) {
             let has_files = view.state.volumes.layers_of(app.id).next().is_some();
-            match node_of_oldest_replica(view, app)? {
-                Some(_) if stand_in_notice(view, app).is_some() => {
-                    let refusal = Refusal::Conflict(format!(
-                        "the new volume {name} would hide what the service has written to {path}, because the node \
-                         with its files is lost. Wait for that node, or give its files up with `bellows node rm`"
-                    ));
-                    return Err(refusal.of_app(spec, specs.len()));
-                }
+            let problem = match node_of_oldest_replica(view, app)? {
+                Some(_) if stand_in_notice(view, app).is_some() => format!(
+                    "the new volume {name} would hide what the service has written to {path}, because the node \
+                     with its files is lost. Wait for that node, or give its files up with `bellows node rm`"
+                ),
                 // The agent keeps the files of whichever stops last.
-                Some(_) if view.replicas_of(app.id).filter(|(_, one)| !one.was_never_ready()).count() > 1 => {
-                    let refusal = Refusal::Conflict(format!(
-                        "the new volume {name} can get the files in {path} of only one replica, and the service has \
-                         several now. Let its rollout end, or scale it to one, and apply the file again"
-                    ));
-                    return Err(refusal.of_app(spec, specs.len()));
+                Some(_) if view.replicas_of(app.id).filter(|(_, one)| !one.was_never_ready()).count() > 1 => format!(
+                    "the new volume {name} can get the files in {path} of only one replica, and the service has \
+                     several now. Let its rollout end, or scale it to one, and apply the file again"
+                ),
+                Some(node) => {
+                    writers.entry(key).or_default().push((spec, mount, node));
+                    continue;
                 }
-                Some(node) => writers.entry(key).or_default().push((spec, mount, node)),
-                None if has_files => {
-                    let refusal = Refusal::Conflict(format!(
-                        "the new volume {name} would hide what the service has written to {path}, unless it runs.\n  \
-                         to take the files along: start it, with `bellows project start` or `bellows scale`, and apply the file again\n  \
-                         to delete all its files outside volumes: run `bellows rm {}` first",
-                        with_tenant_flag(&spec.tenant, &spec.name),
-                    ));
-                    return Err(refusal.of_app(spec, specs.len()));
-                }
-                _ => {}
-            }
+                None if has_files => format!(
+                    "the new volume {name} would hide what the service has written to {path}, unless it runs.\n  \
+                     to take the files along: start it, with `bellows project start` or `bellows scale`, and apply the file again\n  \
+                     to delete all its files outside volumes: run `bellows rm {}` first",
+                    with_tenant_flag(&spec.tenant, &spec.name),
+                ),
+                None => continue,
+            };
+            return Err(Refusal::Conflict(problem).of_app(spec, specs.len()));
         }
     }
 

@@ -13,7 +13,7 @@ use crate::model::command::Refusal;
 use crate::model::operations::{OperationPhase, TransferSource};
 use crate::model::volumes::{key_in_command, volume_keys};
 use crate::orphans::Orphan;
-use crate::placement::filters::unsuitable;
+use crate::placement::filters::{meets_constraints, unsuitable};
 use crate::plan::bookings::size_with_rollback;
 use crate::pools::servers::{PoolServerState, all_servers};
 use crate::state::rejections::Filter;
@@ -347,7 +347,7 @@ fn check_node_of_files(view: &ClusterView<'_>, spec: &AppSpec, node: NodeId) -> 
             view.node_name(record.node),
             key_in_command(key)
         ),
-        None if spec.constraints.iter().all(|one| one.is_met(view.label(node, &one.label))) => return Ok(()),
+        None if meets_constraints(view, node, spec) => return Ok(()),
         None => "that node does not meet the `constraints`; first apply the file without them, and run `bellows volume move`"
             .to_owned(),
     };

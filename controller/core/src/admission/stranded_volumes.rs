@@ -14,6 +14,7 @@ use crate::model::App;
 use crate::model::command::{Change, OperationStart, Refusal};
 use crate::model::operations::TransferSource;
 use crate::model::volumes::{VolumeRecord, restore_command};
+use crate::placement::filters::meets_constraints;
 
 /// The volumes that one removed node still has.
 #[derive(Default)]
@@ -140,7 +141,7 @@ fn rank(
     let is_unmet = |app: &App| {
         let spec = &app.serving().spec;
         view.state.node(node).is_some_and(|status| !spec.runs_on(status.facts.architecture))
-            || spec.constraints.iter().any(|one| !one.is_met(view.label(node, &one.label)))
+            || !meets_constraints(view, node, spec)
     };
     SuccessorRank {
         apps_with_unmet_constraints: group.apps.values().filter(|app| is_unmet(app)).count(),

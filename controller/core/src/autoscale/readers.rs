@@ -10,6 +10,7 @@ use crate::context::{ClusterView, LeaderContext};
 use crate::effect::Effect;
 use crate::model::command::NodeState;
 use crate::model::{App, object_key};
+use crate::placement::filters::meets_constraints;
 
 use crate::state::metrics::{AssignedReader, MetricAssignment};
 
@@ -114,7 +115,7 @@ fn is_working(view: &ClusterView<'_>, reader: &AssignedReader) -> bool {
 
 /// Constraints may keep an app away from nodes that must not get its secrets, or that cannot reach its sources.
 fn is_suited(view: &ClusterView<'_>, declared: &App, node: NodeId) -> bool {
-    declared.current.spec.constraints.iter().all(|constraint| constraint.is_met(view.label(node, &constraint.label)))
+    meets_constraints(view, node, &declared.current.spec)
 }
 
 /// Returns whether only a server that a pool has yet to add meets the constraints. Without a reading, none would be added.

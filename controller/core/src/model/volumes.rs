@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use bellows_types::app::mounts::{OnNewImage, VolumeMount};
 use bellows_types::volume::{StoppedFolder, VolumeLabel};
-use bellows_types::{AppSpec, Bytes, Millis, NodeId, ReplicaId, RevisionNumber, Timestamp, VolumeGeneration, VolumeId};
+use bellows_types::{
+    AppId, AppSpec, Bytes, Millis, NodeId, ReplicaId, RevisionNumber, Timestamp, VolumeGeneration, VolumeId,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{App, Model, object_key, split_key, with_tenant_flag};
@@ -137,6 +139,11 @@ impl Model {
 
     pub fn awaits_files(&self, tenant: &str, mount: &VolumeMount) -> bool {
         self.unsaved_folders.contains_key(&object_key(tenant, &mount.name))
+    }
+
+    /// Returns the volumes, by their keys, that have yet to get the files of the app's replica.
+    pub fn unsaved_folders_of(&self, app: AppId) -> impl Iterator<Item = (&String, &UnsavedFolder)> {
+        self.unsaved_folders.iter().filter(move |(_, unsaved)| unsaved.folder.app == app)
     }
 
     /// Returns whether the volume's node was removed.

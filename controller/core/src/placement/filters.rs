@@ -80,6 +80,10 @@ pub fn unsuitable(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Optio
     }
 }
 
+pub fn meets_constraints(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> bool {
+    spec.constraints.iter().all(|one| one.is_met(view.label(node, &one.label)))
+}
+
 fn unable(view: &ClusterView<'_>, node: NodeId, spec: &AppSpec) -> Option<Filter> {
     let status =
         view.state.node(node).filter(|status| status.liveness == Liveness::Up && status.live_session().is_some());

@@ -26,8 +26,7 @@ pub fn replace_failing(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot) {
 /// that creates the volume. It waits until the process is ready, so that no half-initialised database is copied.
 pub fn replace_without_volume(ctx: &mut LeaderContext<'_>, app: AppId) {
     let view = ctx.view();
-    let mut awaiting = view.model.unsaved_folders.iter().filter(|(_, unsaved)| unsaved.folder.app == app);
-    let Some((key, unsaved)) = awaiting.next() else { return };
+    let Some((key, unsaved)) = view.model.unsaved_folders_of(app).next() else { return };
     let is_due = |(_, replica): &(ReplicaSlot, &Replica)| {
         replica.stays()
             && replica.observed.ready
