@@ -1,21 +1,16 @@
 //! Seals secrets before they enter the Raft log, so that the log and snapshots reveal nothing without the key file.
 //!
-//! A sealed secret is a version byte, a random nonce, and the text encrypted with ChaCha20-Poly1305. The key file has all keys that the cluster
-//! has ever had, so an interrupted rotation loses nothing. The last one seals.
+//! The key file has all keys that the cluster has ever had, so an interrupted rotation loses nothing. The last one seals.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use bellows_client::sealing::{KeyBytes, seal, unseal};
 use bellows_core::model::SealedSecret;
 use bellows_image::files::replace_file;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use crate::error::{StartError, not_writable};
-
-const VERSION: u8 = 1;
-
-pub(crate) type KeyBytes = [u8; 32];
 
 pub(crate) struct ClusterKey {
     path: PathBuf,
@@ -54,16 +49,16 @@ impl ClusterKey {
 
     /// The secret opens only for the same `purpose`, so it cannot be moved to another registry or tenant.
     pub(crate) fn seal(&self, purpose: &str, secret: &[u8]) -> SealedSecret {
-        seal(self.lock().last().expect("there is a key"), purpose, secret)
+        SealedSecret(seal(self.lock().last().expect("there is a key"), purpose, secret))
     }
 
     /// Returns `None` for another key, another purpose, or damaged data.
     pub(crate) fn unseal(&self, purpose: &str, sealed: &SealedSecret) -> Option<Vec<u8>> {
-        self.lock().iter().rev().find_map(|key| unseal(key, purpose, sealed))
+        self.lock().iter().rev().find_map(|key| unseal(key, purpose, &sealed.0))
     }
 
     pub(crate) fn is_sealed_with_newest(&self, purpose: &str, sealed: &SealedSecret) -> bool {
-        self.lock().last().is_some_and(|key| unseal(key, purpose, sealed).is_some())
+        self.lock().last().is_some_and(|key| unseal(key, purpose, &sealed.0).is_some())
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<KeyBytes>> {
@@ -76,24 +71,6 @@ fn parse(bytes: &[u8]) -> io::Result<Vec<KeyBytes>> {
         (keys @ [_, ..], []) => Ok(keys.to_vec()),
         _ => Err(io::Error::other("it is damaged; copy it from another controller, or restore a backup")),
     }
-}
-
-pub(crate) fn seal(key: &KeyBytes, purpose: &str, secret: &[u8]) -> SealedSecret {
-    let (nonce, mut text) = (rand::random::<[u8; NONCE_LEN]>(), secret.to_vec());
-    let sealed =
-        cipher(key).seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(purpose), &mut text);
-    sealed.expect("only texts of 256 GiB are too long");
-    SealedSecret([&[VERSION][..], &nonce, &text].concat())
-}
-
-pub(crate) fn unseal(key: &KeyBytes, purpose: &str, sealed: &SealedSecret) -> Option<Vec<u8>> {
-    let (nonce, text) = sealed.0.strip_prefix(&[VERSION])?.split_first_chunk()?;
-    let mut text = text.to_vec();
-    Some(cipher(key).open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(purpose), &mut text).ok()?.to_vec())
-}
-
-fn cipher(key: &KeyBytes) -> LessSafeKey {
-    LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key).expect("the key has 32 bytes"))
 }
 
 #[cfg(test)]

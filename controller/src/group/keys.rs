@@ -1,12 +1,12 @@
 //! Rotates the cluster key.
 
+use bellows_client::sealing::KeyBytes;
 use bellows_core::model::SealedSecret;
 use bellows_proto::member::ClusterKeys;
 use bellows_registry::blocking;
 use tonic::Status;
 
 use super::GroupService;
-use crate::cluster_key::KeyBytes;
 
 impl GroupService {
     /// Makes all members seal with a new key. It is safe to interrupt and to repeat.

@@ -4,8 +4,7 @@
 
 use std::io::{self, Read, Write};
 
-use argon2::{Algorithm, Argon2, Params, Version};
-use bellows_core::model::SealedSecret;
+use bellows_client::sealing::{BACKUP, derive_key, seal, unseal};
 use bellows_image::Store;
 use bellows_proto::log::BackupState;
 use bellows_types::Timestamp;
@@ -16,10 +15,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{BackupSource, RecoveryError};
-use crate::cluster_key::{KeyBytes, seal, unseal};
 
 const FORMAT: u64 = 1;
-const PURPOSE: &str = "backup";
 const MAX_HEADER_BYTES: u64 = 4 << 10;
 
 #[derive(Serialize, Deserialize)]
@@ -49,7 +46,7 @@ pub(crate) fn write_archive(
     now: Timestamp,
 ) -> io::Result<()> {
     let salt = rand::random();
-    let sealed = seal(&derive_key(passphrase, &salt), PURPOSE, &state.encode_to_vec()).0;
+    let sealed = seal(&derive_key(passphrase, &salt), BACKUP, &state.encode_to_vec());
     let header = BackupHeader {
         format: FORMAT,
         created_unix_ms: now.0,
@@ -89,7 +86,7 @@ pub(super) fn verify(source: &BackupSource<'_>, passphrase: &str) -> Result<(Bac
     let mut sealed = Vec::new();
     next().and_then(|mut entry| entry.read_to_end(&mut sealed)).map_err(damaged)?;
     check_digest(&sealed[..], &header.state_sha256, "the state").map_err(damaged)?;
-    let state = unseal(&derive_key(passphrase, &header.salt), PURPOSE, &SealedSecret(sealed));
+    let state = unseal(&derive_key(passphrase, &header.salt), BACKUP, &sealed);
     let state = state.ok_or_else(|| RecoveryError::Passphrase { path: path.to_owned() })?;
     let state = BackupState::decode(&*state).map_err(|error| damaged(error.into()))?;
     for digest in &state.blobs {
@@ -118,16 +115,4 @@ fn check_digest(mut data: impl Read, expected: &str, what: &str) -> io::Result<(
     } else {
         Err(io::Error::other(format!("the checksum of {what} is wrong")))
     }
-}
-
-/// Uses Argon2id with the second recommendation of RFC 9106: 64 MiB, three passes, four lanes.
-fn derive_key(passphrase: &str, salt: &[u8; 16]) -> KeyBytes {
-    let (mut key, params) = (KeyBytes::default(), Params::new(64 << 10, 3, 4, None).expect("these are valid"));
-    let derived = Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into(
-        passphrase.as_bytes(),
-        salt,
-        &mut key,
-    );
-    derived.expect("salt and key have valid lengths");
-    key
 }

@@ -6,6 +6,7 @@ pub mod handshake;
 mod lookup;
 mod pinned;
 mod renamed;
+pub mod sealing;
 mod token;
 mod trust;
 

@@ -10,6 +10,7 @@ mod writer;
 use bellows_client::cluster_id;
 use bellows_types::backup::{BackupLabel, BackupSubject};
 use bellows_types::{Timestamp, VolumeId};
+pub use identify::has_other_passphrase;
 pub use reader::{BackupInput, UnsealError, split_label};
 pub use target::BackupTarget;
 pub use writer::{BackupWriter, DownloadError, WrittenFile, download};

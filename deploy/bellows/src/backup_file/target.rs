@@ -14,7 +14,7 @@ use serde_json::json;
 use tempfile::{NamedTempFile, TempPath};
 use tonic::Streaming;
 
-use super::identify::{IdentifiedFile, identify};
+use super::identify::{IdentifiedFile, has_other_passphrase, identify};
 use super::{BackupInput, DownloadError, UnsealError, download, in_background};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -136,7 +136,9 @@ fn must_keep(path: &Path, label: &BackupLabel, passphrase: Option<&str>) -> Resu
         Ok(found) if found.len() == 0 => return Ok(false),
         Ok(_) => {}
     }
-    let content = BackupInput::open(path).map_err(unreadable)?.unseal(passphrase).map_err(|error| match error {
+    let input = BackupInput::open(path).map_err(unreadable)?;
+    let is_sealed = input.is_sealed();
+    let content = input.unseal(passphrase).map_err(|error| match error {
         UnsealError::Passphrase if passphrase.is_some() => refuse("sealed with another passphrase"),
         UnsealError::Passphrase => refuse("sealed with a passphrase"),
         UnsealError::Damaged(error) => unreadable(error),
@@ -150,6 +152,10 @@ fn must_keep(path: &Path, label: &BackupLabel, passphrase: Option<&str>) -> Resu
         IdentifiedFile::NoBackup => return Err(refuse("not a backup")),
     };
     match label.decide_about(existing.as_ref()) {
+        // The new passphrase may be mistyped.
+        ExistingBackup::Replace if !is_sealed && passphrase.is_some_and(|own| has_other_passphrase(path, own)) => {
+            Err(refuse("a backup with another passphrase"))
+        }
         ExistingBackup::Replace => Ok(false),
         ExistingBackup::Keep => Ok(true),
         ExistingBackup::Refuse => {

@@ -10,7 +10,7 @@ use jiff::SignedDuration;
 use jiff::civil::DateTime;
 
 use super::manifest::{BackupManifest, CLUSTER_FILE, MANIFEST_FILE, NAME_FORMAT, StoredBackup, backups_in};
-use crate::backup_file::{BackupInput, UnsealError};
+use crate::backup_file::has_other_passphrase;
 use crate::failure::Failure;
 use crate::output;
 
@@ -84,8 +84,7 @@ impl BackupDestination {
                 complete += usize::from(manifest.failed.is_empty());
                 continue;
             }
-            let opened = BackupInput::open(&path.join(CLUSTER_FILE)).map(|file| file.unseal(Some(passphrase)));
-            if let Ok(Err(UnsealError::Passphrase)) = opened {
+            if has_other_passphrase(&path.join(CLUSTER_FILE), passphrase) {
                 output::message!(
                     "warning: {} has another passphrase, so it is kept; delete it if you have changed the passphrase",
                     path.display()

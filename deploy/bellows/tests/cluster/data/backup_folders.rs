@@ -293,12 +293,21 @@ fn a_full_disk_keeps_the_earlier_backup(cluster: &DataCluster) {
 }
 
 fn another_passphrase_deletes_no_backup(cluster: &DataCluster) {
-    let folder = cluster.file("mistyped");
-    let back_up = |passphrase| {
-        cluster.cli.run_with_input(&["backup", "--all", &folder, "--keep=1", "--passphrase-stdin"], passphrase)
-    };
-    assert!(back_up(PASSPHRASE).status.success());
-    let output = back_up("not the passphrase");
-    assert!(output.status.success() && text(&output.stderr).contains("has another passphrase"), "{output:?}");
-    assert_eq!(fs::read_dir(&folder).expect("it exists").count(), 3, "two backups and the lock");
+    for (name, flags) in [("sealed", &[][..]), ("plain", &["--plain"])] {
+        let folder = cluster.file(name);
+        let back_up = |flags: &[&str], passphrase| {
+            let arguments = [&["backup", "--all", &folder, "--keep=1", "--passphrase-stdin"], flags].concat();
+            cluster.cli.run_with_input(&arguments, passphrase)
+        };
+        assert!((0..2).all(|_| back_up(flags, PASSPHRASE).status.success()));
+        let output = back_up(&[], "not the passphrase");
+        assert!(output.status.success() && text(&output.stderr).contains("has another passphrase"), "{output:?}");
+        assert_eq!(fs::read_dir(&folder).expect("it exists").count(), 3, "two backups and the lock");
+    }
+
+    let file = cluster.file("plain.backup");
+    let back_up =
+        |passphrase| cluster.cli.run_with_input(&["backup", &file, "--plain", "--passphrase-stdin"], passphrase);
+    assert!((0..2).all(|_| back_up(PASSPHRASE).status.success()));
+    assert!(text(&back_up("not the passphrase").stderr).contains("a backup with another passphrase"));
 }
