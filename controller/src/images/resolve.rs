@@ -53,13 +53,21 @@ struct WantedImage {
     name: String,
     /// Empty unless the client has chosen one.
     digest: String,
+    /// The request that a dry run stands for would store the image first, which ends the hold of a rollback.
+    is_planned: bool,
 }
 
 impl WantedImage {
     fn of(spec: &AppSpec) -> Self {
         let AppSpec { tenant, name, .. } = spec;
         let bellows_types::app::ContainerTemplate { image, image_digest, .. } = &spec.template.main;
-        Self { tenant: tenant.clone(), app: name.clone(), name: image.clone(), digest: image_digest.clone() }
+        Self {
+            tenant: tenant.clone(),
+            app: name.clone(),
+            name: image.clone(),
+            digest: image_digest.clone(),
+            is_planned: false,
+        }
     }
 }
 
@@ -82,9 +90,11 @@ impl ImageService {
         &self,
         specs: Vec<&mut AppSpec>,
         pull: bool,
+        is_planned: impl Fn(&AppSpec) -> bool,
         by: Option<&ApiCall>,
     ) -> Result<Vec<ImageOfApp>, Status> {
-        let wanted: Vec<_> = specs.iter().map(|spec| WantedImage::of(spec)).collect();
+        let wanted = specs.iter().map(|spec| WantedImage { is_planned: is_planned(spec), ..WantedImage::of(spec) });
+        let wanted: Vec<_> = wanted.collect();
         let look_up_all = move |core: &Core| wanted.iter().map(|one| look_up(core, one)).collect::<Vec<_>>();
         let mut resolved: BTreeMap<(TenantImage, KnownImage), ImageOfApp> = BTreeMap::new();
         let mut images = Vec::new();
@@ -338,6 +348,7 @@ fn look_up(core: &Core, wanted: &WantedImage) -> (TenantImage, KnownImage) {
     if let Some(restored) = app.and_then(|app| core.model().restored_image(app, &wanted.name))
         && let Some((_, named)) = core.model().find_image(tenant, &wanted.name).filter(|(_, named)| !named.is_pulled())
         && named.digest != restored.image_digest
+        && !wanted.is_planned
         // For an app with `build`, the client sends the digest that the name means, also if it has built nothing.
         && (wanted.digest.is_empty() || wanted.digest == named.digest)
     {

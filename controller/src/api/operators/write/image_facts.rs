@@ -30,10 +30,15 @@ pub(super) fn add_image_facts(
 
 /// Lets a dry run check the `VOLUME`s of an image that is not built yet.
 pub(super) fn add_folders_of_build(app: &mut AppRequest, builds: &[ImageToBuild]) {
-    let name = short_name(&app.spec.template.main.image);
-    let own = builds.iter().find(|build| build.image.as_ref().is_some_and(|image| short_name(&image.name) == name));
+    let own = build_of(&app.spec, builds);
     let declared = own.into_iter().flat_map(|build| &build.folders).filter(|path| is_mount_path(path));
     app.image.folders.extend(declared.take(crate::images::MAX_FOLDERS).cloned());
     app.image.folders.sort();
     app.image.folders.dedup();
+}
+
+/// Returns the build that the real request would make for the app's image.
+pub(super) fn build_of<'b>(spec: &bellows_types::AppSpec, builds: &'b [ImageToBuild]) -> Option<&'b ImageToBuild> {
+    let name = short_name(&spec.template.main.image);
+    builds.iter().find(|build| build.image.as_ref().is_some_and(|image| short_name(&image.name) == name))
 }

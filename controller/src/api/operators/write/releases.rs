@@ -19,7 +19,7 @@ use bellows_types::wire::{convert_required, required};
 use bellows_types::{AppId, Generation, ReplicaId};
 use tonic::Status;
 
-use super::image_facts::{add_folders_of_build, add_image_facts};
+use super::image_facts::{add_folders_of_build, add_image_facts, build_of};
 use crate::api::operators::arguments::check_name;
 use crate::auth::ApiCall;
 use crate::diagnosis::egress::blocked_egress;
@@ -61,7 +61,9 @@ impl Services {
         let unbuilt = if request.dry_run { request.builds } else { Vec::new() };
         let builds = self.planned_builds(by, unbuilt.clone())?;
         let specs = apps.iter_mut().map(|app| &mut app.spec).collect();
-        let mut images = self.images.resolve_all(specs, request.pull, (!request.dry_run).then_some(by)).await?;
+        let is_planned = |spec: &_| build_of(spec, &unbuilt).is_some();
+        let mut images =
+            self.images.resolve_all(specs, request.pull, is_planned, (!request.dry_run).then_some(by)).await?;
         for ((app, image), volumes) in apps.iter_mut().zip(&mut images).zip(volumes) {
             add_image_facts(app, image.facts.take(), volumes)?;
             add_folders_of_build(app, &unbuilt);

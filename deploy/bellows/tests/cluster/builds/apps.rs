@@ -48,7 +48,9 @@ fn apply_builds_missing_images_and_all_on_request() {
     project.json("rollback web --wait");
     assert_eq!(project.shell("web", "cat /version"), "one");
     assert_eq!(column(&project.json("apply -f deploy"), "changed"), [false; 3]);
-    assert_eq!(column(&project.json("apply -f deploy --build"), "changed"), [true, false, false]);
+    for command in ["apply -f deploy --build --dry-run", "apply -f deploy --build"] {
+        assert_eq!(column(&project.json(command), "changed"), [true, false, false]);
+    }
     project.end();
 }
 
