@@ -15,6 +15,7 @@ use super::{OpenVolume, tree_copy};
 
 /// A volume has one inode for so many bytes.
 const BYTES_PER_INODE: u64 = 16 << 10;
+const MOST_COMPRESSION: u64 = 4;
 
 /// The root file system of a container that has ended, without its other mounts.
 #[derive(Debug)]
@@ -72,7 +73,9 @@ impl FolderToSave {
     /// Returns about how much of a volume the files take, in bytes or in inodes.
     pub fn needed_bytes(&self) -> io::Result<u64> {
         let all = tree_copy::list_tree(&path_of(&self.folder))?;
-        let bytes: u64 = all.iter().map(|(_, found)| found.len().next_multiple_of(4096)).sum();
+        // A file system that compresses has fewer blocks than a copy needs, so only a large gap counts as holes.
+        let size = |found: &Metadata| found.len().min(found.blocks() * 512 * MOST_COMPRESSION).next_multiple_of(4096);
+        let bytes: u64 = all.iter().map(|(_, found)| size(found)).sum();
         Ok(bytes.max(all.len() as u64 * BYTES_PER_INODE))
     }
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, SeekFrom, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 
 /// These extended attributes describe how the host stores the image.
@@ -69,7 +69,7 @@ pub(super) fn copy_file(
         return fs::hard_link(first, to);
     }
     if found.is_file() {
-        io::copy(&mut File::open(from)?, &mut File::create_new(&to)?)?;
+        copy_data(&File::open(from)?, &File::create_new(&to)?, found.len())?;
     } else if found.is_symlink() {
         symlink(fs::read_link(from)?, &to)?;
     } else if found.file_type().is_fifo() {
@@ -82,6 +82,21 @@ pub(super) fn copy_file(
         first_names.insert(inode, to);
     }
     Ok(())
+}
+
+/// Leaves the holes of a sparse file empty, because its length can exceed the volume.
+fn copy_data(from: &File, mut to: &File, length: u64) -> io::Result<()> {
+    let mut end = 0;
+    while end < length {
+        let start = match rustix::fs::seek(from, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => break,
+            found => found?,
+        };
+        end = rustix::fs::seek(from, SeekFrom::Hole(start))?;
+        [from, to].into_iter().try_for_each(|file| rustix::fs::seek(file, SeekFrom::Start(start)).map(drop))?;
+        io::copy(&mut from.take(end - start), &mut to)?;
+    }
+    to.set_len(length)
 }
 
 /// Sets the owner first, because that clears the setuid bit and file capabilities.
@@ -115,4 +130,26 @@ fn copy_extended_attributes(from: &Path, to: &Path) -> io::Result<()> {
         rustix::fs::lsetxattr(to, name, &value[..length], XattrFlags::empty())?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+
+    #[test]
+    fn a_sparse_file_keeps_its_content_and_its_holes() {
+        let root = tempfile::tempdir().expect("a folder");
+        let (from, to) = (root.path().join("from"), root.path().join("to"));
+        fs::create_dir(&from).expect("writable");
+        let file = File::create_new(from.join("table")).expect("writable");
+        file.set_len(8 << 20).expect("writable");
+        [1 << 20, 5 << 20].into_iter().try_for_each(|at| file.write_all_at(b"row", at)).expect("writable");
+
+        copy_tree(&from, &to).expect("it is copied");
+        let [original, copy] = [&from, &to].map(|folder| fs::read(folder.join("table")).expect("readable"));
+        assert!(original == copy);
+        assert!(fs::metadata(to.join("table")).expect("it exists").blocks() * 512 < 1 << 20);
+    }
 }
