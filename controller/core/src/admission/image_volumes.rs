@@ -55,6 +55,9 @@ pub(super) fn complete(
     let new: Vec<String> = missing.into_iter().filter(is_new).collect();
     paths.extend(new);
     paths.sort();
+    if let Some(path) = paths.first().filter(|_| !spec.release.canary.is_empty()) {
+        return Err(excludes_canary(spec, path));
+    }
     for path in paths {
         let (mount, size) = volume_for(view.model, spec, &path, names);
         match added_before.iter().find(|(_, earlier)| earlier.path == path) {
@@ -300,6 +303,15 @@ fn needs_choice(spec: &AppSpec, path: &str) -> Refusal {
     ))
 }
 
+fn excludes_canary(spec: &AppSpec, path: &str) -> Refusal {
+    Refusal::BadSpec(format!(
+        "image {} keeps data in {path}, and a `canary` would run two revisions on that volume:\n  \
+         to keep the data: remove `canary`\n  \
+         if each replica may lose those files: add `disposable: [{path}]`",
+        spec.template.main.image,
+    ))
+}
+
 /// Returns the record that new volumes get the files of the app's replica, which has written them into its layer.
 fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> Result<Option<KeptFiles>, Refusal> {
     let Some(app) = view.model.app_named(spec) else { return Ok(None) };
@@ -316,7 +328,11 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
     let filled = filled_volumes(view, &running, spec);
     let mounts: Vec<&VolumeMount> = needed.iter().map(|(_, mount)| *mount).chain(filled).collect();
     let Some(first) = mounts.first() else { return Ok(None) };
-    let Some(node) = node_of_oldest_replica(view, app)? else { return Ok(None) };
+    let node = node_of_oldest_replica(view, app)?;
+    // Without a replica, the last good revision starts only beside the test of a revision whose volumes are all shared.
+    if node.is_none() && (spec.template.main.mounts.has_one_writer() || app.recreates() || spec.release.recreates) {
+        return Ok(None);
+    }
     require_latest(view.model, &format!("keeping the files of {} in a volume", first.path))?;
 
     // The last good revision runs again if the new one cannot start, and must find its files then.
@@ -332,7 +348,7 @@ fn files_to_keep(view: &ClusterView<'_>, spec: &AppSpec, folders: &[String]) -> 
         }
     });
     let unsaved = |mount| UnsavedFolder::of(app, spec, mount, process_to_spare(view, app));
-    let volumes = needed.into_iter().map(|(key, mount)| (key, (node, unsaved(mount)))).collect();
+    let volumes = needed.into_iter().filter_map(|(key, mount)| Some((key, (node?, unsaved(mount))))).collect();
     Ok(Some(KeptFiles { app: app.id, generation: app.generation, revisions, volumes }))
 }
 
@@ -345,6 +361,7 @@ pub(super) fn completed_revisions(
     let changed = app.history().into_iter().filter(|revision| revision.spec.job().is_none()).filter_map(|revision| {
         let mut spec = *revision.spec.clone();
         complete(&mut spec);
+        spec.drop_impossible_canary();
         (spec != *revision.spec).then(|| (revision.number, super::apps::declaration(view, spec, None)))
     });
     changed.collect()

@@ -31,7 +31,11 @@ pub(super) fn keep_present(
     if volume_keys(current).any(|key| view.volume_users(&key).any(|user| user.id != app.id && user.run.is_none())) {
         keep_shared(view.model, spec);
     }
+    // Only the volumes that it gets show whether it can keep its steps.
+    let steps = std::mem::take(&mut spec.release.canary);
     let kept = keep_image_volumes(view, app, spec, folders)?;
+    spec.release.canary = steps;
+    spec.drop_impossible_canary();
 
     // Without the volume, the next replica would not wait for the copy.
     volume_keys(current).filter(|key| !mounts_volume(spec, key)).try_for_each(|key| view.require_saved_files(&key))?;

@@ -17,6 +17,13 @@ pub struct CanaryStep {
 }
 
 impl AppSpec {
+    /// For a stored revision that has got a volume, and can no longer run beside another one.
+    pub fn drop_impossible_canary(&mut self) {
+        if self.template.main.mounts.has_one_writer() || self.release.recreates {
+            self.release.canary.clear();
+        }
+    }
+
     pub(super) fn validate_canary(&self, validator: &mut Validator) {
         let steps = &self.release.canary;
         if steps.is_empty() {

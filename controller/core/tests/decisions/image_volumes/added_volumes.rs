@@ -158,3 +158,14 @@ fn a_volume_is_not_advised_to_move_to_the_folder_around_it() {
     create_volume(&mut cluster);
     refuse(&mut cluster, apply(with_own_volume("/pg")), "Keep it at /pg/data");
 }
+
+#[test]
+fn an_app_without_a_replica_starts_no_revision_without_its_new_shared_volume() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(app("db", 1)));
+    deploy(&mut cluster, scale("db", 0));
+    deploy(&mut cluster, apply(with_own_volume("/rows").with_template(|one| one.main.mounts.volumes[0].shared = true)));
+    assert_eq!(cluster.running(cluster.app("db")), []);
+    assert_eq!(create_volume(&mut cluster).1, None);
+    assert_eq!(cluster.running(cluster.app("db")).len(), 1);
+}

@@ -1,5 +1,8 @@
 //! An app that an earlier release has stored gets its volumes without losing a file.
 
+use bellows_types::Permille;
+use bellows_types::app::canary::CanaryStep;
+
 use super::*;
 
 #[test]
@@ -347,4 +350,23 @@ fn a_stored_app_gets_its_volume_as_soon_as_its_process_has_started_anew() {
     cluster.run(A_WHILE);
     assert!(create_volume(&mut cluster).1.is_some());
     assert_eq!(cluster.running(cluster.app("wiki")).len(), 1);
+}
+
+#[test]
+fn a_stored_app_with_canary_steps_can_restart_and_roll_back_with_its_volume() {
+    let with_steps = |image| {
+        let mut spec = app("wiki", 1).with_image(image);
+        spec.release.canary = vec![CanaryStep { share: Permille(250), duration: Some(Millis(5_000)) }];
+        spec
+    };
+    let mut cluster = before_the_upgrade();
+    deploy(&mut cluster, apply(with_steps("wiki:1")));
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    complete(&mut cluster, "wiki");
+    refuse(&mut cluster, with_folders(with_steps("wiki:2"), &["/data"]), "add `disposable: [/data]`");
+
+    deploy(&mut cluster, revise("wiki", None));
+    assert!(create_volume(&mut cluster).1.is_some());
+    deploy(&mut cluster, revise("wiki", Some(1)));
+    assert_eq!(volumes(&cluster, "wiki"), ["wiki--data:/data"]);
 }
