@@ -147,7 +147,7 @@ secrets:
   - {name: db-password, env: DB_PASSWORD}
   - {name: db-password, env: DB_URL, template: "postgres://web:{secret:url}@db/web"}
 # A shared volume keeps all replicas on its node, so `apply` refuses it together with `spread` and `max_per_node` above.
-volumes: [{name: cache, path: /var/cache/web, size: 1Gi, shared: true, read_only: true, copy: false, owner: www-data, on_new_image: update, on_conflict: keep, gitignore: [/uploads/], tracked: true}]
+volumes: [{name: cache, path: /var/cache/web, size: 1Gi, shared: true, read_only: true, copy: false, owner: www-data, on_new_image: update, on_conflict: keep, gitignore: [/uploads/], tracked: true, checkout: laptop}]
 host_folders: [{source: /srv/media, path: /media, writable: false}]
 tmpfs: [{path: /tmp, size: 16Mi}]
 disposable: [/var/cache/pages]

@@ -38,8 +38,8 @@ impl PreparedVolume<'_> {
             _ if self.is_untried || volume.read_only => ConflictRule::Stop,
             _ => ConflictRule::Restore,
         };
-        let (gitignore, is_tracked) = (&volume.gitignore, volume.tracked);
-        let update = SourceUpdate { source, app: &app.name, gitignore, is_tracked, rule, owner };
+        let (gitignore, is_tracked, checkout) = (&volume.gitignore, volume.tracked, &volume.checkout);
+        let update = SourceUpdate { source, app: &app.name, gitignore, is_tracked, checkout, rule, owner };
         let conflicts = mount.update_from(&update).map_err(|error| match failed(volume, &error) {
             // Only a running replica can make room, so the previous revision must return.
             LaunchFailure::Transient(text) if self.is_untried && error.kind() == ErrorKind::StorageFull => {

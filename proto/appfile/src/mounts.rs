@@ -143,6 +143,9 @@ fn volume() -> ValueFormat<VolumeMount> {
     block.field("tracked", boolean(), |volume| &mut volume.tracked).describe(
         "Git has the other files of a folder that it follows, so deleting one is no conflict [default: false]",
     );
+    block.field("checkout", non_empty_text(NOT_BLANK), |volume| &mut volume.checkout).describe(
+        "Names this copy of a folder that it follows. Deleting a file of `gitignore` from the same copy is a conflict",
+    );
     block.build().named("Volume", "Storage on one node that outlives replicas")
 }
 

@@ -8,7 +8,7 @@ use bellows_types::app::files::is_placeholder;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use super::source_folder::SourceEntry;
-use super::source_manifest::{ABSENT, FOLDER, PlannedWrite};
+use super::source_manifest::{ABSENT, FOLDER, PlannedWrite, WrittenEntry};
 
 /// What a conflict leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +43,7 @@ pub(super) struct IgnoredPaths {
     /// Git ignores the whole source. It may be the output of a build or data, and no file is known to be either.
     covers_all: bool,
     tracks_others: bool,
+    checkout: String,
 }
 
 impl IgnoredPaths {
@@ -53,8 +54,8 @@ impl IgnoredPaths {
                 tracing::debug!(%error, "a pattern of a .gitignore is skipped, as git does");
             }
         }
-        let mut ignored =
-            Self { matcher: builder.build().map_err(io::Error::other)?, covers_all: false, tracks_others };
+        let matcher = builder.build().map_err(io::Error::other)?;
+        let mut ignored = Self { matcher, covers_all: false, tracks_others, checkout: String::new() };
         let is_content =
             |entry: &&SourceEntry<'_>| !entry.is_folder() && !is_placeholder(&entry.path.to_string_lossy());
         let mut files = source.iter().filter(is_content).peekable();
@@ -63,8 +64,21 @@ impl IgnoredPaths {
         Ok(ignored)
     }
 
-    /// Returns whether a source may lack the path although its author has not deleted it.
-    pub fn is_product(&self, path: &str, is_folder: bool) -> bool {
+    pub fn in_checkout(self, checkout: &str) -> Self {
+        Self { checkout: checkout.to_owned(), ..self }
+    }
+
+    /// Returns what the manifest records as the origin of an entry.
+    pub fn checkout_of(&self, path: &Path, is_folder: bool) -> Option<String> {
+        (!self.checkout.is_empty() && self.is_untracked(path, is_folder)).then(|| self.checkout.clone())
+    }
+
+    /// Returns whether the source may lack an entry although its author has not deleted it.
+    pub fn may_lack(&self, path: &str, old: &WrittenEntry) -> bool {
+        self.is_product(path, old.content == FOLDER) && old.checkout.as_ref() != Some(&self.checkout)
+    }
+
+    fn is_product(&self, path: &str, is_folder: bool) -> bool {
         !self.covers_all && self.has(Path::new(path), is_folder)
     }
 
@@ -133,7 +147,6 @@ pub(super) fn kept_folders(writes: &[(PlannedWrite<'_>, Verdict)]) -> BTreeSet<P
 mod tests {
     use super::Verdict::{Conflict, Keep, Leave, LeaveToContainer, Replace, Write};
     use super::*;
-    use crate::volume::source_manifest::WrittenEntry;
 
     /// `contents` are those of the last source, the new source and the volume. Returns the verdicts of `Stop` and `Restore`.
     fn verdicts(pattern: &str, contents: [&str; 3], is_of_container: bool) -> [Verdict; 2] {

@@ -49,6 +49,8 @@ pub struct SourceUpdate<'a> {
     pub gitignore: &'a [String],
     /// Git has the source's other files.
     pub is_tracked: bool,
+    /// Names this copy of the source. Empty if that is not known.
+    pub checkout: &'a str,
     pub rule: ConflictRule,
     /// Gets an empty volume, and one that root has from an app that has started earlier. Root can write in any case.
     pub owner: (u32, u32),
@@ -69,6 +71,7 @@ impl OpenVolume {
         }
         let mut listing = source.list()?;
         let ignored = IgnoredPaths::new(update.gitignore, update.is_tracked, &listing.entries)?;
+        let ignored = ignored.in_checkout(update.checkout);
         let mut manifest = before.clone();
         let mut writes = manifest.take_source(std::mem::take(&mut listing.entries), app, &id, &ignored)?;
         // A container has deleted the manifest, and the source is the same.

@@ -42,6 +42,9 @@ pub(super) struct WrittenEntry {
     /// Git did not track it when a source last had it. Another checkout then lacks it, and may not know of it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_untracked: bool,
+    /// The copy of the source that has last had it, if git does not track it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkout: Option<String>,
     /// The content that an unfinished update may have given it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
@@ -86,8 +89,8 @@ impl Manifest {
             let mut old = left.remove(&path).unwrap_or_else(absent);
             old.apps.insert(app.to_owned());
             let was_untracked = ignored.is_untracked(&entry.path, entry.is_folder());
-            let new =
-                WrittenEntry { content: entry.content()?, mode: entry.mode, next: None, was_untracked, ..old.clone() };
+            let (content, checkout) = (entry.content()?, ignored.checkout_of(&entry.path, entry.is_folder()));
+            let new = WrittenEntry { content, mode: entry.mode, next: None, was_untracked, checkout, ..old.clone() };
             if (&old.content, old.mode, &old.next) != (&new.content, new.mode, &None) {
                 writes.push(PlannedWrite { entry: Some(entry), path: path.clone(), content: new.content.clone(), old });
             }
@@ -98,7 +101,7 @@ impl Manifest {
         let has_had_same_source =
             |other: &String| other == app || (last.is_some() && self.sources.get(other) == last.as_ref());
         let is_deleted = |path: &String, old: &mut WrittenEntry| {
-            let stays = old.content != ABSENT && ignored.is_product(path, old.content == FOLDER);
+            let stays = old.content != ABSENT && ignored.may_lack(path, old);
             !stays && old.apps.iter().any(has_had_same_source)
         };
         let delete = |(path, old)| PlannedWrite { entry: None, path, content: ABSENT.to_owned(), old };

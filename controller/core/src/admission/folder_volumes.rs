@@ -44,6 +44,7 @@ pub(super) fn keep_conflict_choices(model: &Model, spec: &mut AppSpec) {
         mount.on_conflict = before.on_conflict;
         mount.gitignore.clone_from(&before.gitignore);
         mount.tracked = before.tracked;
+        mount.checkout.clone_from(&before.checkout);
     }
     if unchanged.runs_same(&app.current.spec) {
         *spec = unchanged;
@@ -66,6 +67,7 @@ pub(super) fn drop_unneeded_sources(model: &Model, spec: &mut AppSpec) {
         if files.extract_if(.., is_unneeded).count() > 0 {
             volume.gitignore.clear();
             volume.tracked = false;
+            volume.checkout.clear();
             volume.on_conflict = OnConflict::Stop;
         }
     }

@@ -44,6 +44,7 @@ pub(super) fn check_fields(model: &Model, spec: &AppSpec) -> Result<(), Refusal>
             || volume.on_conflict != OnConflict::Stop
             || !volume.gitignore.is_empty()
             || volume.tracked
+            || !volume.checkout.is_empty()
     };
     let has_source = mounts.has_any_source() || mounts.volumes.iter().any(has_rules);
     let new = [

@@ -1,10 +1,12 @@
 //! Reads `.gitignore` and `.dockerignore` as lists of patterns that start at one folder. Later patterns win.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use sha2::{Digest, Sha256};
 
 use crate::saved_text;
 
@@ -17,9 +19,11 @@ pub struct GitState {
     pub patterns: Vec<String>,
     /// Git has all other files. Outside a repository, any file may be the only copy.
     pub tracks_others: bool,
+    /// Differs from that of every other clone or copy.
+    pub checkout: String,
 }
 
-/// The result does not depend on where the repository is checked out.
+/// The patterns do not depend on where the repository is checked out.
 pub fn of_git(source: &Path) -> io::Result<GitState> {
     let source = source.canonicalize()?;
     let above = source.ancestors().take_while(|folder| !folder.join(".git").exists()).filter_map(Path::parent);
@@ -47,7 +51,16 @@ pub fn of_git(source: &Path) -> io::Result<GitState> {
     let pattern = |path: &String| if path == "./" { ALL.to_owned() } else { format!("/{}", escaped(path)) };
     let untracked = untracked(&source, &["--exclude-standard"])?;
     patterns.extend(untracked.iter().flatten().map(pattern));
-    Ok(GitState { patterns, tracks_others: untracked.is_some() })
+    Ok(GitState { patterns, tracks_others: untracked.is_some(), checkout: checkout_of(&source)? })
+}
+
+/// A build may delete the source folder and create it again, so its repository identifies it if it has one.
+fn checkout_of(source: &Path) -> io::Result<String> {
+    let repository = source.ancestors().map(|folder| folder.join(".git")).find(|git| git.exists());
+    let found = fs::metadata(repository.as_deref().unwrap_or(source))?;
+    // Some file systems do not record when a file was created.
+    let digest = Sha256::digest(format!("{} {:?}", found.ino(), found.created().ok()));
+    Ok(digest[..6].iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 /// Returns whether git tracks all files of a folder. They are then its author's, and no products of a local run.

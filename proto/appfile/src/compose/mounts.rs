@@ -203,6 +203,7 @@ fn add_volume_files(
     let git = bind_mounts::ignored_files(draft, mount, &source, &files)?;
     if !git.patterns.is_empty() {
         volume.set_default("gitignore", git.patterns);
+        volume.set_default("checkout", git.checkout);
     }
     if git.tracks_others {
         volume.set_default("tracked", true);

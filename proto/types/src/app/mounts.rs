@@ -72,6 +72,9 @@ pub struct VolumeMount {
     /// Git has the other files of the source, so the volume may lose them.
     #[serde(default)]
     pub tracked: bool,
+    /// Names the copy of the source. An ignored file that it has had before was deleted by its author.
+    #[serde(default)]
+    pub checkout: String,
 }
 
 /// What happens when the source of a volume changes or deletes a file that the app has written.
@@ -407,6 +410,7 @@ mod wire {
                 owner: mount.owner,
                 gitignore: mount.gitignore,
                 tracked: mount.tracked,
+                checkout: mount.checkout,
                 on_new_image: i32::from(match mount.on_new_image {
                     OnNewImage::Keep => proto::OnNewImage::Unspecified,
                     OnNewImage::Stop => proto::OnNewImage::Stop,
@@ -455,6 +459,7 @@ mod wire {
                 owner: mount.owner,
                 gitignore: mount.gitignore,
                 tracked: mount.tracked,
+                checkout: mount.checkout,
             };
             let folder = |proto::HostFolder { source, path, writable }| HostFolder { source, path, writable };
             let in_memory = |proto::TmpfsMount { path, size_bytes }| TmpfsMount { path, size_bytes };

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 
+use super::folder_updates::{clone_again, track};
 use crate::builds::BuildProject;
 use crate::support::cli::text;
 use crate::support::machine;
@@ -20,6 +21,7 @@ fn a_mounted_build_context_travels_in_the_image() {
     project.write("web/.gitignore", "/media\n");
     project.write("web/.dockerignore", "**/.gitignore\n");
     project.write("web/media", "photo-");
+    track(&project, "web");
     for (code, expected) in [("one", "photo-one-"), ("two", "photo-two--")] {
         project.write("web/code", code);
         let applied = project.command("apply -f . --build --wait").output().expect("it was built");
@@ -28,6 +30,7 @@ fn a_mounted_build_context_travels_in_the_image() {
         // The next build is from a checkout.
         if code == "one" {
             fs::remove_file(project.path("web/media")).expect("ours");
+            clone_again(&project, "web");
         }
     }
     project.cluster.end();

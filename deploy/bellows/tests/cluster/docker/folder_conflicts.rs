@@ -97,6 +97,21 @@ fn the_edit_of_an_ignored_file_that_the_service_has_created_needs_one_choice() {
 }
 
 #[test]
+fn an_ignored_file_that_its_author_deletes_does_not_stay_unnoticed() {
+    let project = applied(&["page"]);
+    project.write(".gitignore", "*.sql\n");
+    track(&project, "site");
+    project.write("site/dump.sql", "rows");
+    project.must("apply -f . --wait");
+
+    fs::remove_file(project.path("site/dump.sql")).expect("ours");
+    assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "dump.sql""#));
+    project.must("apply -f . --wait --on-conflict replace");
+    assert_eq!(in_site(&project, "echo *"), "page\n");
+    project.cluster.end();
+}
+
+#[test]
 fn the_previous_revision_returns_if_the_volume_is_full() {
     let project = applied(&["page"]);
     assert_eq!(in_site(&project, "busybox cat /dev/zero >uploads 2>&-; busybox sync"), "");

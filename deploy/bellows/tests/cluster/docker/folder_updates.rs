@@ -27,6 +27,12 @@ pub(super) fn track(project: &BuildProject, folder: &str) {
     }
 }
 
+/// Makes the project another checkout, as far as `apply` can tell.
+pub(super) fn clone_again(project: &BuildProject, folder: &str) {
+    fs::rename(project.path(".git"), project.path("tmp/earlier.git")).expect("it is a repository");
+    track(project, folder);
+}
+
 #[test]
 fn a_writable_folder_gets_only_the_changes_of_its_source() {
     machine(&["busybox", "mkfs.ext4"]);
@@ -133,6 +139,7 @@ fn a_rollback_undoes_a_failed_update_and_a_checkout_deletes_no_ignored_file() {
     fs::remove_file(project.path("site/deleted"))
         .and_then(|()| fs::remove_dir_all(project.path("site/images")))
         .expect("ours");
+    clone_again(&project, "site");
     ["added", "changed"].iter().for_each(|name| project.write(&format!("site/{name}"), "new\n"));
     project.write("site/large", &"-".repeat(20 << 20));
     project.must("apply -f .");
@@ -229,6 +236,7 @@ fn a_source_destroys_no_file() {
         fs::remove_file(project.path(name)).expect("ours");
     }
     project.write("site/media/new", "source\n");
+    clone_again(&project, "site");
     assert!(stopped_rollout(&project, "shop-web").contains(r#"The files: "upload""#));
     project.must("apply -f . --wait --on-conflict keep");
     let list = "cd /site; echo * media/* /db/*; cd .bellows-deleted-*; echo *";
