@@ -26,6 +26,13 @@ pub fn move_for<'a>(view: &ClusterView<'a>, app: AppId, spec: &AppSpec) -> Optio
     view.state.volumes.layer_moves.get(&app).filter(|moving| layer_of(view, app, spec) == Some(moving.layer))
 }
 
+/// Returns whether a stopped replica's layer has to move too, after the one of another revision.
+pub fn is_queued(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> bool {
+    view.state.volumes.layer_moves.contains_key(&app)
+        && node_of_layer(view, app, spec).is_some_and(|node| !is_usable(view, node, spec))
+        && users_of_layer(view, app, spec).next().is_none()
+}
+
 /// Does nothing while other files of the app move, nor if [`advance`] would end this move at once.
 pub fn begin(ctx: &mut LeaderContext<'_>, app: AppId, spec: &AppSpec, (from, to): (NodeId, NodeId), size: Resources) {
     let view = ctx.view();

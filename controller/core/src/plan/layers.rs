@@ -21,7 +21,7 @@ pub fn awaits_files(view: &ClusterView<'_>, declared: &App, revision: &Revision)
     if spec.template.like_docker.is_none() || view.wanted(declared.id) > 1 {
         return false;
     }
-    if layer_moves::move_for(view, declared.id, spec).is_some() {
+    if layer_moves::move_for(view, declared.id, spec).is_some() || layer_moves::is_queued(view, declared.id, spec) {
         return true;
     }
     let Some(home) = view.model.volume_node(spec).or_else(|| node_with_files(view, declared.id, spec)) else {
