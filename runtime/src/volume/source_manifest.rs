@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
@@ -101,7 +102,10 @@ impl Manifest {
         let has_had_same_source =
             |other: &String| other == app || (last.is_some() && self.sources.get(other) == last.as_ref());
         let is_deleted = |path: &String, old: &mut WrittenEntry| {
-            let stays = old.content != ABSENT && ignored.may_lack(path, old);
+            let is_file =
+                |above: &Path| self.entries.get(&*above.to_string_lossy()).is_some_and(|new| new.content != FOLDER);
+            let stays =
+                old.content != ABSENT && ignored.may_lack(path, old) && !Path::new(path).ancestors().any(is_file);
             !stays && old.apps.iter().any(has_had_same_source)
         };
         let delete = |(path, old)| PlannedWrite { entry: None, path, content: ABSENT.to_owned(), old };

@@ -112,6 +112,22 @@ fn an_ignored_file_that_its_author_deletes_does_not_stay_unnoticed() {
 }
 
 #[test]
+fn a_rollback_brings_back_a_folder_that_an_untracked_file_has_replaced() {
+    let project = applied(&["page"]);
+    project.write("site/theme/style", "first");
+    track(&project, "site");
+    project.must("apply -f . --wait");
+    assert_eq!(in_site(&project, "echo own >theme/cache"), "");
+
+    fs::remove_dir_all(project.path("site/theme")).expect("ours");
+    project.write("site/theme", "file");
+    project.must("apply -f . --wait --on-conflict replace");
+    project.must("rollback shop-web --wait");
+    assert_eq!(in_site(&project, "busybox cat theme/style"), "first");
+    project.cluster.end();
+}
+
+#[test]
 fn the_previous_revision_returns_if_the_volume_is_full() {
     let project = applied(&["page"]);
     assert_eq!(in_site(&project, "busybox cat /dev/zero >uploads 2>&-; busybox sync"), "");
