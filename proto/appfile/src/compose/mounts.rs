@@ -330,8 +330,10 @@ pub fn share_volumes(apps: &mut [Tree], inactive: &[Tree], findings: &mut Compos
         paths.into_iter().for_each(|path| app.push("assumed_shared", path));
         let is_true = |mount: &Tree, field| mount.scalar_at(field) == Some("true");
         let mut may_overlap = app.items_at("host_folders").iter().any(|folder| is_true(folder, "writable"));
+        let mut is_assumed = false;
         for volume in app.children_at("volumes") {
             let (count, size) = &uses[&name_of(volume)];
+            is_assumed |= *count > 1 && is_unmarked(&&*volume);
             if !is_single || *count > 1 {
                 volume.set_default("shared", true);
             }
@@ -340,11 +342,22 @@ pub fn share_volumes(apps: &mut [Tree], inactive: &[Tree], findings: &mut Compos
             }
             may_overlap |= is_true(volume, "shared") && !is_true(volume, "read_only");
         }
-        if may_overlap && is_single && !is_job(app) && !app.has("strategy") {
-            findings.note_with(Consequence::Information, app, "", "writes to shared storage, so a rollout stops it first; if two can run at once, set `deploy.update_config.order: start-first`");
-            app.set_default("strategy", "recreate");
+        if may_overlap && is_single && !is_job(app) {
+            stop_first(app, is_assumed, findings);
         }
     }
+}
+
+/// A mount of another service, such as one that makes backups, does not show that this one can run twice on its files.
+fn stop_first(app: &mut Tree, is_sharing_assumed: bool, findings: &mut ComposeFindings) {
+    let text = match app.scalar_at("strategy") {
+        None => "writes to shared storage, so a rollout stops it first",
+        Some("rolling") if is_sharing_assumed => "writes to a volume, so a rollout stops it first, whatever its order",
+        Some(_) => return,
+    };
+    let text = format!("{text}. Two servers on one folder can lose data; see \"Sharing\" in docs/reference/data.md");
+    findings.note_with(Consequence::Information, app, "", &text);
+    app.set("strategy", app.holding("recreate"));
 }
 
 /// Returns the words of an app's image and command.

@@ -196,6 +196,22 @@ fn a_mount_is_left_out_only_if_the_image_has_its_files() {
 }
 
 #[test]
+fn a_mount_of_another_service_lets_no_writer_run_twice() {
+    let file = |others: &str, volume: &str| {
+        let order = "deploy: {update_config: {order: start-first}}";
+        format!("volumes: ['d:/data']\n    {order}\n  b: {{image: b, volumes: ['{others}']}}\nvolumes: {{d: {volume}}}")
+    };
+    check(
+        true,
+        &[
+            (&file("d:/src:ro", "{}"), &["strategy: recreate", "whatever its order"]),
+            (&file("d:/src", "{}"), &["whatever its order"]),
+            (&file("d:/src:ro", "{x-bellows: {shared: true}}"), &["strategy: rolling", "!stops it first"]),
+        ],
+    );
+}
+
+#[test]
 fn services_stay_with_the_data_in_folders_of_a_node() {
     check(
         true,
