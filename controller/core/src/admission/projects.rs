@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::Scale;
 use bellows_types::app::mounts::{OnNewImage, VolumeMount, is_within};
-use bellows_types::{AppId, AppSpec};
+use bellows_types::{AppId, AppSpec, is_same_image};
 
 use super::folder_volumes;
 use crate::context::ClusterView;
@@ -161,6 +161,8 @@ fn describe_misspelling(new: &str, unused: &str) -> String {
 }
 
 /// Finds an app that the request leaves running, and that writes to the same volume at the same path.
+///
+/// It is of the same project, or has the same command, as after the project's folder was renamed.
 fn earlier_name(view: &ClusterView<'_>, spec: &AppSpec, mentioned: &BTreeSet<AppId>) -> Option<String> {
     spec.volumes().iter().filter(|mount| spec.release.recreates && !mount.read_only).find_map(|mount| {
         let key = object_key(&spec.tenant, &mount.name);
@@ -168,12 +170,21 @@ fn earlier_name(view: &ClusterView<'_>, spec: &AppSpec, mentioned: &BTreeSet<App
             view.volume_users(&key).filter(|app| !mentioned.contains(&app.id)).map(|app| &app.current.spec);
         let other = others.find(|other| {
             let mut writable = other.volumes().iter().filter(|theirs| !theirs.read_only);
-            other.template.project == spec.template.project
+            let (theirs, own) = (&other.template.main, &spec.template.main);
+            let has_same_image = is_same_image(&theirs.image, &own.image) || theirs.image_digest == own.image_digest;
+            let is_twin = has_same_image && (&theirs.command, &theirs.args) == (&own.command, &own.args);
+            (is_twin || other.template.project == spec.template.project)
                 && other.release.recreates
                 && writable.any(|theirs| (&theirs.name, &theirs.path) == (&mount.name, &mount.path))
         })?;
+        let remedy = match other.template.project == spec.template.project {
+            true => "If it was renamed, add --prune or remove it; if both should run, apply them together",
+            false => {
+                "Two servers on one folder lose data: remove that app or its project first, which keeps the volume"
+            }
+        };
         Some(format!(
-            "app {} also writes to volume {} at {}, and would keep running. If it was renamed, add --prune or remove it; if both should run, apply them together",
+            "app {} also writes to volume {} at {}, and would keep running. {remedy}",
             other.name, mount.name, mount.path
         ))
     })
@@ -233,10 +244,20 @@ pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
     paths.into_iter().filter(is_new).filter_map(notice).collect()
 }
 
-/// Returns a notice for each volume that only the pruned apps have used. A renamed service gets a new one for a `VOLUME`.
+/// Returns a notice for each volume that only removed apps have used. A renamed service gets a new one for a `VOLUME`.
 pub(super) fn left_volumes(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeSet<AppId>) -> Vec<String> {
     let pruned = removed.iter().filter_map(|id| view.model.apps.get(id)).map(|app| &app.current.spec);
-    let mounts: BTreeMap<_, _> = pruned.flat_map(|spec| volume_keys(spec).zip(spec.volumes())).collect();
+    let mut mounts: BTreeMap<_, _> = pruned.flat_map(|spec| volume_keys(spec).zip(spec.volumes())).collect();
+    for spec in specs.iter().filter(|spec| spec.template.project.is_some() && view.model.app_named(spec).is_none()) {
+        let is_replaced = |(_, old): &(String, &VolumeMount)| {
+            let mut own = volume_keys(spec).zip(spec.volumes());
+            own.any(|(key, new)| new.path == old.path && !view.model.volumes.contains_key(&key))
+        };
+        let is_of_project =
+            |old: &&AppSpec| (&old.tenant, &old.template.project) == (&spec.tenant, &spec.template.project);
+        let earlier = view.model.removed_services.iter().filter(is_of_project);
+        mounts.extend(earlier.flat_map(|old| volume_keys(old).zip(old.volumes())).filter(is_replaced));
+    }
     let wanted: BTreeSet<String> =
         specs.iter().filter(|_| !mounts.is_empty()).flat_map(|spec| volume_keys(spec)).collect();
     let is_left = |key: &String| !wanted.contains(key) && view.volume_users(key).all(|user| removed.contains(&user.id));

@@ -128,6 +128,8 @@ fn a_database_on_a_shared_volume_never_runs_twice() {
     apply_with_new_volume(&mut cluster, database("db"));
     cluster.run(Millis(1_000));
     assert_refused(&mut cluster, apply(database("pg")), "If it was renamed, add --prune");
+    let in_other_folder = database("pg").with_template(|template| template.project = Some("store".to_owned()));
+    assert_refused(&mut cluster, apply(in_other_folder), "remove that app or its project first");
     assert_refused(&mut cluster, scale("shop-db", 2), "set `replicas` in its file");
     for requests in
         [vec![request(vec![database("pg").into()], Some(&[]))], vec![scale("shop-pg", 0), scale("shop-pg", 1)]]

@@ -169,3 +169,17 @@ fn an_app_without_a_replica_starts_no_revision_without_its_new_shared_volume() {
     assert_eq!(create_volume(&mut cluster).1, None);
     assert_eq!(cluster.running(cluster.app("db")).len(), 1);
 }
+
+#[test]
+fn a_service_that_is_renamed_after_its_removal_is_told_of_its_earlier_volume() {
+    let service = |name| {
+        with_folders(app(name, 1).with_template(|template| template.project = Some("shop".to_owned())), &["/data"])
+    };
+    let mut cluster = cluster();
+    deploy(&mut cluster, service("shop-db"));
+    create_volume(&mut cluster);
+    deploy(&mut cluster, crate::support::app::remove("shop-db"));
+    assert!(!crate::rollbacks::notices(&mut cluster, service("shop-db")).contains("removed app"));
+    let notice = crate::rollbacks::notices(&mut cluster, service("shop-pg"));
+    assert!(notice.contains("if that app was renamed, mount a volume with `name: shop-db--data`"), "{notice}");
+}
