@@ -63,18 +63,11 @@ pub(super) fn complete(
 }
 
 /// Gives `strategy: recreate` to the stored apps whose rollouts would run two servers on one folder, as their files do today.
-///
-/// An app that shares a volume with no other one has asked for several writers. So has a Compose service that still rolls.
 pub(super) fn stop_single_writers_first(view: &ClusterView<'_>) -> Vec<Change> {
     let change = |app: &App| {
-        let has_other_user = |key: &str| view.volume_users(key).any(|user| user.id != app.id && user.run.is_none());
         let revisions = completed_revisions(view, app, |spec| {
-            let shares = volume_keys(spec)
-                .zip(spec.volumes())
-                .any(|(key, mount)| mount.shared && !mount.read_only && has_other_user(&key));
-            let may_stop =
-                spec.most_replicas() <= 1 && spec.template.like_docker.is_none() && spec.release.canary.is_empty();
-            spec.release.recreates |= may_stop && (shares || spec.template.main.mounts.has_writable_host_folder());
+            let may_stop = spec.most_replicas() <= 1 && spec.release.canary.is_empty();
+            spec.release.recreates |= may_stop && spec.template.main.mounts.writes_to_shared_storage();
         });
         let kept = KeptFiles { app: app.id, generation: app.generation, revisions, volumes: BTreeMap::new() };
         (!kept.revisions.is_empty()).then_some(Change::KeepFiles(kept))

@@ -31,6 +31,10 @@ pub(super) fn keep_present(
     if volume_keys(current).any(|key| view.volume_users(&key).any(|user| user.id != app.id && user.run.is_none())) {
         keep_shared(view.model, spec);
     }
+    // The earlier strategy would start a second server on the files of the running one.
+    let is_single = app.with_wanted(spec.clone()).most_replicas() <= 1;
+    spec.release.recreates |=
+        current.release.recreates && is_single && spec.template.main.mounts.writes_to_shared_storage();
     // Only the volumes that it gets show whether it can keep its steps.
     let steps = std::mem::take(&mut spec.release.canary);
     let kept = keep_image_volumes(view, app, spec, folders)?;

@@ -152,6 +152,11 @@ impl Mounts {
         self.host_folders.iter().any(|folder| folder.writable)
     }
 
+    /// Returns whether nothing but the app's strategy keeps two replicas from writing to the same files.
+    pub fn writes_to_shared_storage(&self) -> bool {
+        self.has_writable_host_folder() || self.volumes.iter().any(|volume| volume.shared && !volume.read_only)
+    }
+
     pub fn has_one_writer(&self) -> bool {
         self.volumes.iter().any(|volume| !volume.shared)
     }

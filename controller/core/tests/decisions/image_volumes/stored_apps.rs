@@ -286,7 +286,7 @@ fn on_a_new_server_the_volume_for_an_image_leaves_room_for_those_of_the_backup()
 }
 
 #[test]
-fn the_upgrade_keeps_a_second_server_off_a_volume_that_is_shared_for_a_reader() {
+fn the_upgrade_keeps_a_second_server_off_a_shared_volume() {
     let mut cluster = before_the_upgrade();
     for (name, volume, read_only) in [("db", "rows", false), ("export", "rows", true), ("web", "uploads", false)] {
         let (mut spec, path) = (app(name, 1), "/data".to_owned());
@@ -295,8 +295,31 @@ fn the_upgrade_keeps_a_second_server_off_a_volume_that_is_shared_for_a_reader() 
         cluster.accept(apply(spec));
     }
     cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
-    assert_eq!(["db", "export", "web"].map(|name| stored(&cluster, name).release.recreates), [true, false, false]);
-    cluster.accept(scale("web", 3));
+    assert_eq!(["db", "export", "web"].map(|name| stored(&cluster, name).release.recreates), [true, false, true]);
+    refuse(&mut cluster, scale("web", 3), "set `replicas` in its file");
+}
+
+#[test]
+fn a_rollback_starts_no_second_server_on_a_shared_volume() {
+    let release = |image, recreates| {
+        let (mut spec, name, path) = (app("db", 1).with_image(image), "rows".to_owned(), "/data".to_owned());
+        spec.add_volume(VolumeMount { name, path, shared: true, ..VolumeMount::default() }, Bytes(64 << 20));
+        spec.release.recreates = recreates;
+        apply(spec)
+    };
+    let mut cluster = cluster();
+    deploy(&mut cluster, release("db:1", false));
+    create_volume(&mut cluster);
+    deploy(&mut cluster, release("db:2", true));
+
+    cluster.agents.values_mut().for_each(|agent| agent.stop_takes = Millis(2_000));
+    cluster.accept(revise("db", Some(1)));
+    for _ in 0..100 {
+        let replicas = cluster.agents.values().flat_map(|agent| agent.replicas.values());
+        assert!(replicas.filter(|one| one.is_running()).count() <= 1);
+        cluster.run(Millis(100));
+    }
+    assert_eq!(cluster.running(cluster.app("db")).len(), 1);
 }
 
 #[test]
