@@ -76,7 +76,7 @@ pub(super) fn writes_to_layer(running: &AppSpec, mount: &VolumeMount) -> bool {
 pub(super) fn check_moved(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
     let Some(app) = view.model.app_named(spec).filter(|_| view.model.group.stores_new_data()) else { return Ok(()) };
     let has_files = view.replicas_of(app.id).next().is_some() || view.state.volumes.layers_of(app.id).next().is_some();
-    if !has_files || app.serving().spec.program() != spec.program() {
+    if !has_files {
         return Ok(());
     }
     let running = as_running(view.model, &app.serving().spec);
@@ -87,6 +87,9 @@ pub(super) fn check_moved(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), 
     };
     for new in spec.volumes().iter().filter(|new| !new.read_only && !new.no_copy && writes_to_layer(&running, new)) {
         let Some(old) = running.volumes().iter().find(|old| old.name == new.name && is_new_path(new)) else { continue };
+        if program_at(&app.serving().spec, &new.path) != program_at(spec, &new.path) {
+            continue;
+        }
         // No takeover would include the files of the volume within that folder.
         if is_within(&old.path, &new.path) {
             return Err(Refusal::Conflict(format!(
@@ -107,6 +110,11 @@ pub(super) fn check_moved(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), 
         )));
     }
     Ok(())
+}
+
+/// Returns what decides whether the service looks for its data at `path`. Most variables have nothing to do with that.
+fn program_at(spec: &AppSpec, path: &str) -> AppSpec {
+    spec.program().with_template(|template| template.main.env.retain(|_, value| value.contains(path)))
 }
 
 /// Refuses a new volume that cannot take the files over, because its service does not run with them, or several services have some.

@@ -156,7 +156,12 @@ fn a_volume_is_not_advised_to_move_to_the_folder_around_it() {
     let mut cluster = cluster();
     deploy(&mut cluster, apply(with_own_volume("/pg/data")));
     create_volume(&mut cluster);
+    let with = |name: &str, value: &str| {
+        apply(with_own_volume("/pg").with_template(|one| one.main.env = [(name.to_owned(), value.to_owned())].into()))
+    };
     refuse(&mut cluster, apply(with_own_volume("/pg")), "Keep it at /pg/data");
+    refuse(&mut cluster, with("TZ", "UTC"), "Keep it at /pg/data");
+    cluster.accept(with("PGDATA", "/pg"));
 }
 
 #[test]
