@@ -187,9 +187,14 @@ impl<'a> ClusterView<'a> {
 
     fn split_message(&self, key: &str, node: NodeId, home: NodeId) -> String {
         let (there, home, volume) = (self.node_name(node), self.node_name(home), key_in_command(key));
-        format!(
-            "volume {key} is on {there}, the app's first volume is on {home}; run `bellows volume move {volume} {home}`, or restore the volumes of a lost node"
-        )
+        let remedy = match self.is_gone(node) {
+            false => format!("run `bellows volume move {volume} {home}`"),
+            true => format!(
+                "run `bellows volume restore {volume} FILE --node {home}`. If it has had no data besides the files of its \
+                 source, run `bellows volume fill {volume} FOLDER --replace --node {home}` with an empty folder"
+            ),
+        };
+        format!("volume {key} is on {there}, the app's first volume is on {home}; {remedy}")
     }
 
     fn data_obstacle(&self, key: &str, record: &VolumeRecord) -> Option<String> {
