@@ -46,6 +46,8 @@ pub struct ProjectExtras {
     pub secrets: Vec<ProjectSecret>,
     /// Services of other profiles, which `--prune` keeps.
     pub inactive_apps: Vec<String>,
+    /// They must exist already.
+    pub external_volumes: Vec<String>,
     pub notes: Vec<Problem>,
 }
 
@@ -111,6 +113,7 @@ pub fn load_all(
         by_file.push((names(&files), project.apps));
         extras.secrets.extend(project.secrets);
         extras.inactive_apps.extend(project.inactive_apps);
+        extras.external_volumes.extend(project.external_volumes);
         extras.notes.extend(project.notes);
     }
     check_duplicates(&by_file)?;

@@ -220,6 +220,7 @@ async fn apply(
         pull: arguments.pull,
         prune: arguments.prune,
         keep: extras.inactive_apps.clone(),
+        external_volumes: extras.external_volumes.clone(),
         builds,
         ..Default::default()
     };

@@ -228,8 +228,7 @@ pub fn named_volume(draft: &mut AppDraft<'_>, source: &Tree) -> ComposeResult<Tr
             draft.app.set(&path, source.holding(names));
         }
         draft.objects.external_volumes.push(name.clone());
-        let text =
-            "is a volume of the cluster, not Docker's; it starts empty, unless `bellows volume fill` has filled it";
+        let text = "is a volume of the cluster, not Docker's; `bellows volume fill` creates it";
         draft.findings.note_with(Consequence::Data, declaration, &name, text);
     }
     let mut volume = source.holding(json!({ "name": name }));

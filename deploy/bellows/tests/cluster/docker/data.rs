@@ -41,6 +41,12 @@ fn a_volume_is_filled_before_the_first_start_and_outlasts_its_project() {
     fs::write(store.join("large"), vec![1; 20 << 20]).expect("writable");
     cli.fails(&["volume", "fill", "shop-data", &source, "--replace", "--size", "16Mi"], "do not fit into 16");
 
+    for flags in [&["--dry-run"][..], &[]] {
+        let refused = cli.run_with_input(&[&["apply", "-f", "-", "-p", "shop"], flags].concat(), COMPOSE);
+        assert!(text(&refused.stderr).contains("create it with `bellows volume fill shop-old FOLDER`"), "{refused:?}");
+    }
+    fs::create_dir(work.path().join("empty")).expect("writable");
+    cli.json(&["volume", "fill", "shop-old", &work.path().join("empty").to_string_lossy(), "--size", "16Mi"]);
     cli.apply(COMPOSE, &["-p", "shop", "--wait"]);
     let script = "cd /data; busybox stat -c '%n %u:%g %a' . * sub/.wh.file; busybox cat sub/.wh.file";
     let listing = ". 70:50 700\nlink 0:0 777\nsub 70:50 2750\nsub/.wh.file 71:50 4644\nrows";
