@@ -3,7 +3,7 @@
 use super::super::support::cli::{Cli, field};
 use super::super::support::http;
 use super::cluster::ReleasedCluster;
-use super::{Release, after_upgrade_steps, utf8, words};
+use super::{Release, utf8, words};
 use crate::eventually;
 
 /// Returns a client with a credential file of the release. Call [`renew_all`] first, because the accounts have expired.
@@ -61,9 +61,7 @@ pub fn credentials_keep_their_permissions(release: Release) {
     // The changelog names this refusal.
     let ann = client(&cluster, "ann");
     ann.fails(&["apply", "-f", utf8(&release.path("apps.yaml"))], "concurrency.target is no longer a field");
-    let applied = ann.apply(&after_upgrade_steps(&release.text("apps.yaml")), &[]);
-    let applied = applied.as_array().expect("a list");
-    assert!(!applied.is_empty() && applied.iter().all(|row| row["changed"] == false), "{applied:?}");
+    super::stored::check_that_file_changes_nothing(&cluster, &ann, &release.text("apps.yaml"));
     cluster.end();
 }
 

@@ -137,13 +137,15 @@ impl Release {
     }
 }
 
-/// Follows the changelog's steps for app files: removes the top-level `concurrency.target`, and lets the single writer
-/// of a shared volume keep its strategy.
-fn after_upgrade_steps(file: &str) -> String {
+/// Follows the changelog's steps for app files: removes the top-level `concurrency.target`.
+///
+/// Until the feature level has risen, the single writer of a shared volume has its earlier strategy, so its file names that.
+fn after_upgrade_steps(cli: &crate::support::cli::Cli, file: &str) -> String {
+    let is_upgraded = cli.json(&words("member ls"))["feature_level"] == bellows_types::feature_level::LATEST;
     let update = |line: &str| match line.strip_prefix("concurrency: {") {
         Some(fields) if fields.starts_with("target") => String::new(),
         Some(fields) => format!("concurrency: {{{}}}\n", fields.split([',', '}']).next().unwrap_or_default()),
-        None if line == "name: everything" => format!("{line}\nstrategy: rolling\n"),
+        None if line == "name: everything" && !is_upgraded => format!("{line}\nstrategy: rolling\n"),
         None => format!("{line}\n"),
     };
     file.lines().map(update).collect()

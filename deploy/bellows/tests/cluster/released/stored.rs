@@ -7,6 +7,7 @@ use super::cluster::ReleasedCluster;
 use super::json::changed_values;
 use super::{Release, after_upgrade_steps, utf8, words};
 use crate::eventually;
+use crate::support::cli::Cli;
 
 /// These fields depend on which controller leads, or on how long the node has been silent. `file` may be formatted anew.
 const VARIES: [&str; 12] = [
@@ -105,14 +106,23 @@ pub fn check_that_applying_changes_nothing(cluster: &ReleasedCluster) {
     let printed =
         cluster.release.outputs("data/answers").into_iter().filter(|(command, _)| command.starts_with("get "));
     let files = printed.map(|(_, output)| field(&output, "file")).chain([cluster.release.text("apps.yaml")]);
-    for file in files.map(|file| after_upgrade_steps(&file)) {
+    for file in files {
         if cluster.release != Release::PREVIOUS {
-            cluster.cli.apply(&file, &[]);
+            cluster.cli.apply(&after_upgrade_steps(&cluster.cli, &file), &[]);
         }
-        let applied = cluster.cli.apply(&file, &[]);
-        let rows = applied.as_array().expect("a list");
-        assert!(!rows.is_empty() && rows.iter().all(|row| row["changed"] == false), "{applied}");
+        check_that_file_changes_nothing(cluster, &cluster.cli, &file);
     }
+}
+
+pub fn check_that_file_changes_nothing(cluster: &ReleasedCluster, user: &Cli, file: &str) {
+    let upgraded = after_upgrade_steps(&cluster.cli, file);
+    let applied = user.apply(&upgraded, &[]);
+    // If the feature level has risen meanwhile, the file was written for the earlier one.
+    let is_outdated = upgraded != after_upgrade_steps(&cluster.cli, file);
+    let rows = applied.as_array().expect("a list");
+    let is_as_expected =
+        |row: &serde_json::Value| row["changed"] == false || (is_outdated && row["app"] == "everything");
+    assert!(!rows.is_empty() && rows.iter().all(is_as_expected), "{applied}");
 }
 
 /// `row` is the text in the volume of the app `store`.
