@@ -39,8 +39,16 @@ impl AgentCore {
     }
 
     /// Keeps held files until a leader acknowledges their replica's end, which it does when a volume has them.
-    pub(crate) fn adopt_files(&mut self, held: Vec<ReplicaId>) {
+    ///
+    /// A replica whose process has ended meanwhile is not restarted, because that process would begin without them.
+    pub(crate) fn adopt_files(&mut self, now: Timestamp, held: Vec<ReplicaId>) {
         for id in held {
+            if self.replicas.get(&id).is_some_and(|replica| replica.is_live() && !replica.has_process()) {
+                let stop = self.replicas.get(&id).and_then(|replica| replica.desired.stop.clone());
+                let ended =
+                    || Reason::new("volume", "its process has ended, and its files are saved before the next start");
+                self.end(now, id, ExitStatus::Unknown, stop.map_or_else(ended, |stop| stop.reason));
+            }
             match self.replicas.get_mut(&id) {
                 Some(replica) => (replica.observed.keeps_files, replica.observed.has_served) = (true, true),
                 None => self.effects.push(Effect::DeleteFiles { replica: id }),

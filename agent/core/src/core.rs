@@ -179,7 +179,7 @@ impl AgentCore {
         match input {
             Input::Adopted { records, found, held, last_contact, boot } => {
                 self.adopt(now, records, found, boot);
-                self.adopt_files(held);
+                self.adopt_files(now, held);
                 self.begin_disconnected(last_contact.min(now));
             }
             Input::Tick => {}

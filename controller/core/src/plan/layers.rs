@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use bellows_types::order::OrderAction;
 use bellows_types::{AppId, Millis, Reason};
 
 use super::{layer_moves, replacements};
@@ -37,6 +38,9 @@ pub fn sweep(ctx: &mut LeaderContext<'_>) {
         return;
     }
     ctx.state.volumes.layer_sweep_due = ctx.now + SWEEP_INTERVAL;
+    if ctx.state.has_quorum {
+        hold_unsaved_files(ctx);
+    }
     let view = ctx.view();
     let reachable: Vec<_> = view.state.volumes.all_layers().filter(|(_, node)| view.is_connected(*node)).collect();
     let mut with_unused_files = BTreeSet::new();
@@ -56,6 +60,23 @@ pub fn sweep(ctx: &mut LeaderContext<'_>) {
         }
     }
     with_unused_files.into_iter().for_each(|app| return_to_files(ctx, app));
+}
+
+/// Lets the files that only a stop can save outlast a process that ends while its agent is down.
+fn hold_unsaved_files(ctx: &mut LeaderContext<'_>) {
+    let view = ctx.view();
+    let of_volumes = view.model.unsaved_folders.values().flat_map(|unsaved| view.replicas_of(unsaved.folder.app));
+    let of_layers = view.model.nodes.keys().flat_map(|node| view.state.volumes.unstored(*node));
+    let replicas =
+        of_volumes.map(|(_, replica)| replica).chain(of_layers.filter_map(|id| view.state.replicas.get(*id)));
+    let unsaved = replicas.filter(|one| one.observed.ever_ready && view.must_hold_files(one.id, one.node));
+    let in_session = |one: &Replica| Some((one.id, one.node, view.state.node(one.node)?.live_session()?.id));
+    let due: BTreeSet<_> = unsaved.filter_map(in_session).collect();
+
+    let ordered = std::mem::replace(&mut ctx.state.volumes.held_files, due.clone());
+    for &(replica, node, _) in due.difference(&ordered) {
+        ctx.order(node, replica, OrderAction::HoldFiles, Reason::new("volume", "its files have yet to be saved"));
+    }
 }
 
 /// Replaces the only replica of a service by one with the service's own files. If it cannot run on their node, they move.

@@ -24,6 +24,8 @@ pub struct VolumeStatus {
     pub layer_moves: BTreeMap<AppId, LayerMove>,
     /// When unneeded layers are next looked for.
     pub layer_sweep_due: Timestamp,
+    /// The replicas whose agents were told to hold their files. An order can be lost with its session.
+    pub held_files: BTreeSet<(ReplicaId, NodeId, crate::ids::SessionId)>,
     /// The apps and runs that may mount each key. No set is empty.
     pub users: BTreeMap<String, BTreeSet<AppId>>,
     /// Keys to plan in this step.
