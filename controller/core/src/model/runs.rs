@@ -273,7 +273,9 @@ impl App {
         let before = &self.current.spec;
         // A new password must not repeat an import or a migration, but it may be what a failed one lacked.
         let has_failed = self.runs.latest_result().is_some() && !self.runs.has_succeeded();
-        let is_same = before.runs_same(&next.spec) || (!has_failed && differs_only_in_secrets(before, &next.spec));
+        // Docker repeats a job at each `up`, so it is made for that, and may be what sets the password.
+        let may_repeat = has_failed || (next.spec.job().is_some() && next.spec.template.project.is_some());
+        let is_same = before.runs_same(&next.spec) || (!may_repeat && differs_only_in_secrets(before, &next.spec));
         let times = |spec: &AppSpec| spec.job_schedule().map(|one| (one.cron.clone(), one.time_zone.clone()));
         if times(before) != times(&next.spec) {
             self.runs.scheduled_until = self.runs.scheduled_until.max(next.at);
