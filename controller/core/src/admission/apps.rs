@@ -165,7 +165,8 @@ fn revised(
         check_packed_files(ctx, &spec, &[])?;
     }
     if let Some(problem) = view.model.lost_secrets(&spec).next() {
-        return Err(Refusal::Conflict(problem));
+        let then = if is_rollback { ", and apply that revision's file, because its value is gone" } else { "" };
+        return Err(Refusal::Conflict(problem + then));
     }
 
     let spec = if is_rollback {

@@ -20,10 +20,14 @@ pub(super) fn hidden_files(
     wanted: &BTreeSet<String>,
 ) -> Option<String> {
     let has_data = |(key, old): &(String, &VolumeMount)| {
-        is_for_folder(before, old) && !old.read_only && model.volumes.get(key).is_some_and(|one| one.is_created())
+        !old.read_only && model.volumes.get(key).is_some_and(|one| one.is_created())
     };
     replaced_volume(before, spec).or_else(|| {
         volume_keys(before).zip(before.volumes()).filter(has_data).find_map(|(key, old)| {
+            if !is_for_folder(before, old) {
+                let stays = spec.volumes().iter().any(|new| (&new.name, &new.path) == (&old.name, &old.path));
+                return split_folder(model, spec, old).filter(|_| stays);
+            }
             let renamed = renamed_folder(model, spec, &key, old).filter(|_| !wanted.contains(&key));
             merged_folder(spec, old).or(renamed).or_else(|| split_folder(model, spec, old))
         })

@@ -1,7 +1,7 @@
 //! A rollback undoes a release and keeps the data: the earlier revision mounts the volumes that have it now.
 
 use bellows_types::AppSpec;
-use bellows_types::app::mounts::{Mounts, OnConflict, OnNewImage, VolumeMount, is_within};
+use bellows_types::app::mounts::{Mounts, OnConflict, OnNewImage, VolumeMount};
 
 use super::folder_volumes::{has_mount_at, is_for_folder};
 use super::image_volumes::{complete, is_for_image, names_of_stored, undeclared};
@@ -77,13 +77,12 @@ fn replaces_copy(current: &AppSpec, mount: &VolumeMount, spec: &AppSpec) -> bool
 
 /// Returns whether the volume has got data at a path where the earlier revision mounts nothing.
 ///
-/// A volume that only a failed revision has had may be the cause of that failure, unless it was filled from the one around it.
+/// A volume that only a failed revision has had may be the cause of that failure.
 fn was_added_since(app: &App, mount: &VolumeMount, spec: &AppSpec) -> bool {
     let has_used_it = |old: &&Revision| old.proven && old.spec.volumes().iter().any(|one| one.name == mount.name);
-    let is_around = |outer: &VolumeMount| !outer.read_only && is_within(&mount.path, &outer.path);
     let has_data = !mount.read_only
         && !app.current.spec.template.main.mounts.has_source(mount)
-        && (spec.volumes().iter().any(is_around) || app.history().iter().any(has_used_it));
+        && app.history().iter().any(has_used_it);
     has_data && !has_mount_at(spec, &mount.path) && spec.job().is_none() && can_add(mount, spec)
 }
 

@@ -188,3 +188,26 @@ fn a_service_that_is_renamed_after_its_removal_is_told_of_its_earlier_volume() {
     let notice = crate::rollbacks::notices(&mut cluster, service("shop-pg"));
     assert!(notice.contains("if that app was renamed, mount a volume with `name: shop-db--data`"), "{notice}");
 }
+
+#[test]
+fn an_empty_volume_within_a_declared_one_is_refused_for_a_project_and_undone_by_a_rollback_if_it_fails() {
+    let with_inner = |mut spec: AppSpec| {
+        let (name, path) = ("inner".to_owned(), "/html/uploads".to_owned());
+        spec.add_volume(VolumeMount { name, path, ..Default::default() }, Bytes(4 << 30));
+        apply(spec)
+    };
+    for project in [Some("shop".to_owned()), None] {
+        let mut cluster = cluster();
+        let outer = with_own_volume("/html").with_template(|template| template.project.clone_from(&project));
+        deploy(&mut cluster, apply(outer.clone()));
+        create_volume(&mut cluster);
+        cluster.run(A_WHILE);
+        if project.is_some() {
+            refuse(&mut cluster, with_inner(outer), "the new volume inner would hide them");
+            continue;
+        }
+        cluster.accept(with_inner(outer));
+        cluster.accept(revise("db", Some(1)));
+        assert_eq!(volumes(&cluster, "db"), ["own:/html"]);
+    }
+}
