@@ -169,7 +169,7 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
     until_layers(1);
     cli.json(&["project", "rm", "shop"]);
     until_layers(0);
-    cluster.clean_up();
+    cluster.end_with_held_files();
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn the_upgrade_restarts_nothing_and_the_next_stop_loses_nothing() {
     for name in ["wiki", "web", "shop-blog"] {
         cli.json(&["rm", name, "--wait"]);
     }
-    cluster.clean_up();
+    cluster.end_with_held_files();
 }
 
 /// Returns a cluster of one node, on which the previous release has deployed these files before an upgrade.
@@ -115,7 +115,7 @@ fn the_first_reboot_after_the_upgrade_loses_nothing() {
         until_prints(&cli, app, "cat /own", "mine");
         cli.json(&["rm", app, "--wait"]);
     }
-    cluster.clean_up();
+    cluster.end_with_held_files();
 }
 
 #[test(alone)]
@@ -138,7 +138,7 @@ fn files_whose_copy_has_failed_outlast_the_agent() {
     cluster.agents[0].start_again();
     until_prints(&cli, "shop-blog", "cat /own", "mine");
     cli.json(&words("rm shop-blog --wait"));
-    cluster.clean_up();
+    cluster.end_with_held_files();
 }
 
 #[test(alone)]
@@ -154,7 +154,7 @@ fn a_rollback_to_an_image_with_other_files_leaves_the_app_running_with_its_data(
     cli.fails(&words("rollback wiki --wait --timeout 1m"), "would hide the image's new files");
     until_prints(&cli, "wiki", "cat /www/*", "two-mine");
     cli.json(&words("rm wiki --wait"));
-    cluster.clean_up();
+    cluster.end_with_held_files();
 }
 
 #[test(alone)]
@@ -182,7 +182,7 @@ fn a_service_with_a_large_mount_in_its_image_keeps_its_files_at_the_next_apply()
     cli.json(&["apply", "-f", utf8(&file), "--wait"]);
     assert_eq!(shell(&cli, "shop-blog", "busybox cat /own; busybox wc -c </large"), "mine300000\n");
     cli.json(&words("rm shop-blog --wait"));
-    cluster.clean_up();
+    cluster.end_with_held_files();
 }
 
 #[test(alone)]
@@ -195,7 +195,7 @@ fn a_replica_that_ends_while_its_agent_is_down_loses_nothing() {
     let project = format!("{{name: shop, services: {{blog: {service}}}}}");
     let apps = ["wiki", "shop-blog"];
     let write = |old: &Cli| apps.iter().for_each(|app| assert_eq!(shell(old, app, "echo -n mine >/www/own"), ""));
-    let mut cluster = upgraded(folder.path(), &[&file, &project], write);
+    let cluster = upgraded(folder.path(), &[&file, &project], write);
     let cli = cluster.cli.clone();
     eventually(|| (cli.rows(&words("volume ls")).len() == 1).then_some(()).ok_or("there is no volume".to_owned()));
     let programs = cluster.replica_processes().programs;
@@ -205,14 +205,7 @@ fn a_replica_that_ends_while_its_agent_is_down_loses_nothing() {
         let mark = format!("/proc/{}/root/www/stopping", program.process.pid);
         eventually(|| fs::metadata(&mark).map(drop).map_err(|error| error.to_string()));
     }
-    cluster.agents[0].kill();
-    programs.iter().for_each(|program| kill_process(program.process));
-    cluster.agents[0].start_again();
-    for app in apps {
-        until_prints(&cli, app, "cat /www/own", "mine");
-        cli.json(&["rm", app, "--wait"]);
-    }
-    cluster.clean_up();
+    check_that_files_outlast_agent_and_processes(cluster, &apps);
 }
 
 #[test(alone)]
@@ -221,14 +214,18 @@ fn a_process_that_ends_unasked_while_its_agent_is_down_loses_nothing() {
     let file = "{name: wiki, image: one, command: [sleep, '999'], stop_grace: 0s}";
     let apps = ["wiki", "shop-blog"];
     let write = |old: &Cli| apps.iter().for_each(|app| assert_eq!(shell(old, app, "echo -n mine >/www/own"), ""));
-    let mut cluster = upgraded(folder.path(), &[file, PROJECT], write);
-    let cli = cluster.cli.clone();
+    let cluster = upgraded(folder.path(), &[file, PROJECT], write);
     let agent = cluster.agents[0].ready["pid"].to_string();
     eventually(|| {
         let holders = holders_of(&agent);
         (holders == apps.len()).then_some(()).ok_or(format!("{holders} replicas are held"))
     });
 
+    check_that_files_outlast_agent_and_processes(cluster, &apps);
+}
+
+fn check_that_files_outlast_agent_and_processes(mut cluster: ClusterProcesses, apps: &[&str]) {
+    let cli = cluster.cli.clone();
     let programs = cluster.replica_processes().programs;
     cluster.agents[0].kill();
     programs.iter().for_each(|program| kill_process(program.process));
@@ -237,7 +234,7 @@ fn a_process_that_ends_unasked_while_its_agent_is_down_loses_nothing() {
         until_prints(&cli, app, "cat /www/own", "mine");
         cli.json(&["rm", app, "--wait"]);
     }
-    cluster.clean_up();
+    cluster.end_with_held_files();
 }
 
 /// Counts the children of the agent with this process id that hold the files of a replica.

@@ -270,6 +270,16 @@ impl ClusterProcesses {
 
     /// Stops all processes, agents first, and checks that nothing is left on the machine.
     pub fn end(mut self) {
+        self.shut_down();
+    }
+
+    /// As [`Self::end`], and then ends the processes that hold a replica's files, which outlast their agent.
+    pub fn end_with_held_files(mut self) {
+        self.shut_down();
+        self.clean_up_agents();
+    }
+
+    fn shut_down(&mut self) {
         for part in self.agents.iter_mut().chain([&mut self.controller]) {
             must(part.0.process.shut_down());
         }
@@ -279,6 +289,10 @@ impl ClusterProcesses {
     /// Kills all processes, lets `bellows agent --clean-up` end the replicas, and checks that nothing is left on the machine.
     pub fn clean_up(mut self) {
         self.all().for_each(ClusterProcess::kill);
+        self.clean_up_agents();
+    }
+
+    fn clean_up_agents(&self) {
         for agent in &self.agents {
             let output = agent.clean_up();
             assert!(output.status.success(), "{output:?}");
