@@ -266,15 +266,17 @@ impl App {
     }
 
     /// Decides what `next` has to wait for. Call it before `next` becomes the current revision.
-    pub(super) fn prepare_runs_for(&mut self, next: &Revision) {
+    ///
+    /// `with_job` is [`Model::follows_project_job`].
+    pub(super) fn prepare_runs_for(&mut self, next: &Revision, with_job: bool) {
         // No request waits for such a service, so its old program is not started again for the rollout.
         let is_down = next.spec.template.like_docker.is_some() && self.runs.stays_stopped();
         self.last_good.take_if(|_| is_down);
         let before = &self.current.spec;
         // A new password must not repeat an import or a migration, but it may be what a failed one lacked.
         let has_failed = self.runs.latest_result().is_some() && !self.runs.has_succeeded();
-        // Docker repeats a job at each `up`, so it is made for that, and may be what sets the password.
-        let may_repeat = has_failed || (next.spec.job().is_some() && next.spec.template.project.is_some());
+        let is_new_for_job = with_job && before.template.main.mounts != next.spec.template.main.mounts;
+        let may_repeat = has_failed || is_new_for_job;
         let is_same = before.runs_same(&next.spec) || (!may_repeat && differs_only_in_secrets(before, &next.spec));
         let times = |spec: &AppSpec| spec.job_schedule().map(|one| (one.cron.clone(), one.time_zone.clone()));
         if times(before) != times(&next.spec) {
@@ -291,7 +293,8 @@ impl App {
             self.runs.begin_program(next);
             // A rollback waits for nothing. Its migration has run, and might reject the newer data.
             let has_worked = || self.history().iter().any(|old| old.proven && old.spec.runs_same(&next.spec));
-            if next.proven || (next.spec.job().is_none() && has_worked()) {
+            let is_known = next.proven || (next.spec.job().is_none() && has_worked());
+            if is_known && !is_new_for_job {
                 self.runs.waits = false;
             }
         }
@@ -309,6 +312,17 @@ fn differs_only_in_secrets(before: &AppSpec, next: &AppSpec) -> bool {
 }
 
 impl Model {
+    /// Returns whether the spec is a job of a project or waits for one, and repeats no `before_release` with it.
+    ///
+    /// Docker repeats such a job at each `up`, so it is made for that, and may be what sets a new password.
+    pub(super) fn follows_project_job(&self, spec: &AppSpec) -> bool {
+        let is_job = |spec: &AppSpec| spec.job().is_some() && spec.template.project.is_some();
+        let mut needed = spec.release.depends_on.iter().filter_map(|name| self.find_app(&spec.tenant, name).ok());
+        self.group.stores_new_data()
+            && spec.template.before_release.is_none()
+            && (is_job(spec) || needed.any(|other| is_job(&other.current.spec)))
+    }
+
     pub fn active_run(&self, id: AppId) -> Option<&RunRecord> {
         self.apps.get(&id)?.run.as_deref()
     }

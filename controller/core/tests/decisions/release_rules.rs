@@ -183,3 +183,21 @@ fn a_migration_waits_for_one_that_a_restored_state_lacks() {
     migrate(&mut cluster, 0);
     assert_eq!(settled(&cluster, "web"), Settled::Yes);
 }
+
+#[test]
+fn a_service_gets_a_new_secret_only_after_the_job_of_its_project() {
+    use crate::rollbacks::{at_level, change, set_secret, with_secret};
+    let of_project = |spec| with_secret(spec, "key").with_template(|template| template.project = Some("shop".into()));
+    let docker = app("web", 1).with_template(|template| template.like_docker = Some(Box::default()));
+    for service in [app("web", 1), docker] {
+        let mut cluster = at_level(bellows_types::feature_level::LATEST);
+        cluster.accept(set_secret("key", Some(1)));
+        cluster.accept(Request::apply([of_project(job(0, None)), of_project(after("job", service))]));
+        migrate(&mut cluster, 0);
+
+        change(&mut cluster, set_secret("key", Some(2)));
+        assert_eq!(revisions(&cluster, "web"), [1]);
+        migrate(&mut cluster, 0);
+        assert_eq!(revisions(&cluster, "web"), [2]);
+    }
+}

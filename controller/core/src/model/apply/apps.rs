@@ -173,7 +173,7 @@ impl Application<'_> {
         let recounted = wanted != app.wanted || app.current.spec.scale != spec.scale;
         let counted = recounted.then(|| self.count_record(count_reason(&spec.scale, Some(app.wanted), wanted)));
         if let Some(next) = next {
-            self.replace_revision(id, next);
+            self.replace_revision(id, next, is_rollback);
         }
         let app = self.app_mut(id);
         app.generation.0 += 1;
@@ -186,10 +186,11 @@ impl Application<'_> {
         Outcome::App { app: id, generation, changed: true }
     }
 
-    fn replace_revision(&mut self, id: AppId, next: Revision) {
+    fn replace_revision(&mut self, id: AppId, next: Revision, is_rollback: bool) {
         let spec = next.spec.clone();
+        let with_job = (!is_rollback || spec.job().is_some()) && self.model.follows_project_job(&spec);
         let app = self.app_mut(id);
-        app.prepare_runs_for(&next);
+        app.prepare_runs_for(&next, with_job);
         // `stop_on_errors: false` also resumes a rollout that was stopped.
         let is_resumed = spec.release.ignores_errors && !app.current.spec.release.ignores_errors;
         if !app.current.spec.runs_same(&spec) || (is_resumed && app.rollout.keeps_previous()) {
