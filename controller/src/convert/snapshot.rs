@@ -220,6 +220,7 @@ fn revision_to_log(revision: &Revision) -> wire::Revision {
             .map(|(first, last)| wire::RevisionRange { first: first.0, last: last.0 })
             .collect(),
         proven: revision.proven,
+        later_volumes: revision.later_volumes.clone(),
     }
 }
 
@@ -229,6 +230,7 @@ fn revision_from_log(revision: wire::Revision) -> Result<Revision> {
         runs_since: RevisionNumber(revision.runs_since),
         same_as: revision.same_as.iter().map(|one| (RevisionNumber(one.first), RevisionNumber(one.last))).collect(),
         proven: revision.proven,
+        later_volumes: revision.later_volumes,
         digest: SpecDigest::from_wire("digest", &revision.digest)?,
         spec: Box::new(required("spec", revision.spec)?.try_into()?),
         at: Timestamp(revision.at_unix_ms),

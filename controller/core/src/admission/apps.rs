@@ -99,8 +99,12 @@ pub(super) fn revise(
     let mut own = revised(ctx, app, spec, target.is_some(), folders)?;
 
     let others = target.map(|target| rollbacks::with_same_folder(&ctx.view, app, target)).unwrap_or_default();
-    if let Some(target) = target.filter(|_| roll_back_to == Some(0) && !others.is_empty()) {
-        rollbacks::check_not_undone(app, target)?;
+    match target.filter(|_| roll_back_to == Some(0)) {
+        Some(target) if others.is_empty() => {
+            rollbacks::check_undoes_more_than_volumes(app, target, &own.declaration.spec)?
+        }
+        Some(target) => rollbacks::check_not_undone(app, target)?,
+        None => {}
     }
     let mut all = Vec::new();
     for (other, earlier) in others {

@@ -21,7 +21,7 @@ pub(super) fn keep_present(
 ) -> Result<Option<KeptFiles>, Refusal> {
     let current = &app.current.spec;
     for mount in current.volumes() {
-        let is_missed = replaces_copy(current, mount, spec) || was_added_since(app, mount, spec);
+        let is_missed = replaces_copy(current, mount, spec) || was_added_since(view, app, mount, spec);
         if let Some(kept) = is_missed.then(|| mount.clone()).or_else(|| in_place_of_left_volume(current, mount, spec)) {
             spec.disposable.retain(|path| *path != kept.path);
             spec.add_volume(VolumeMount { on_conflict: OnConflict::Stop, ..kept }, current.volume_size(&mount.name));
@@ -78,8 +78,11 @@ fn replaces_copy(current: &AppSpec, mount: &VolumeMount, spec: &AppSpec) -> bool
 /// Returns whether the volume has got data at a path where the earlier revision mounts nothing.
 ///
 /// A volume that only a failed revision has had may be the cause of that failure.
-fn was_added_since(app: &App, mount: &VolumeMount, spec: &AppSpec) -> bool {
-    let has_used_it = |old: &&Revision| old.proven && old.spec.volumes().iter().any(|one| one.name == mount.name);
+fn was_added_since(view: &ClusterView<'_>, app: &App, mount: &VolumeMount, spec: &AppSpec) -> bool {
+    let works = |old: &Revision| {
+        old.proven || view.replicas_of(app.id).any(|(_, one)| one.observed.ready && old.runs_like(one.revision))
+    };
+    let has_used_it = |old: &&Revision| works(old) && old.spec.volumes().iter().any(|one| one.name == mount.name);
     let has_data = !mount.read_only
         && !app.current.spec.template.main.mounts.has_source(mount)
         && app.history().iter().any(has_used_it);

@@ -12,7 +12,7 @@ use crate::context::ClusterView;
 use crate::model::apply::check_replicas;
 use crate::model::command::Refusal;
 use crate::model::volumes::volume_keys;
-use crate::model::{App, Revision, callers};
+use crate::model::{App, Revision, callers, with_tenant_flag};
 
 /// Returns the revision with this number. 0 means the newest other one, and one that has worked if there is any.
 pub(super) fn target(app: &App, number: u32) -> Result<&Revision, Refusal> {
@@ -21,7 +21,7 @@ pub(super) fn target(app: &App, number: u32) -> Result<&Revision, Refusal> {
     let restarts = app.current.spec.template.restarts;
     let as_restored = |spec: &AppSpec| app.with_wanted(spec.clone()).with_template(|one| one.restarts = restarts);
     let current = as_restored(&app.current.spec);
-    let is_same = |old: &Revision| as_restored(&old.spec) == current;
+    let is_same = |old: &Revision| as_restored(&old.as_applied()) == current;
     let found = match number {
         0 => history.filter(|old| old.spec != app.current.spec).min_by_key(|old| (is_same(old), !old.proven)),
         _ => history.find(|old| old.number.0 == number),
@@ -80,6 +80,27 @@ fn with_source(mut spec: AppSpec, present: &VolumeSource<'_>, earlier: &VolumeSo
         _ => return None,
     }
     Some(spec)
+}
+
+/// Refuses a rollback that would change nothing, because `restored` keeps the volumes that were added after `target`.
+pub(super) fn check_undoes_more_than_volumes(app: &App, target: &Revision, restored: &AppSpec) -> Result<(), Refusal> {
+    let comparable = |spec: &AppSpec| {
+        app.with_wanted(spec.clone()).with_template(|template| {
+            template.restarts = 0;
+            template.main.mounts.volumes.sort_by(|one, other| one.name.cmp(&other.name));
+        })
+    };
+    let (current, earlier) = (&app.current.spec, target.as_applied());
+    let added = current.volumes().iter().find(|new| earlier.volumes().iter().all(|old| old.name != new.name));
+    let Some(added) = added.filter(|_| comparable(restored) == comparable(current)) else { return Ok(()) };
+    Err(Refusal::Conflict(format!(
+        "app {} has only got volume {} since revision {}, and a rollback keeps that data. To drop the volume, apply a \
+         file without it; to return to an earlier release, add `--to` with a number from `bellows history {}`",
+        current.name,
+        added.name,
+        target.number,
+        with_tenant_flag(&current.tenant, &current.name),
+    )))
 }
 
 /// Keeps an operator who rolls back each app of a folder in turn from undoing the first rollback with the second.

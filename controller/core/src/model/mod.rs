@@ -220,6 +220,9 @@ pub struct Revision {
     /// It worked: it was `last_good` once, or runs the same program.
     #[serde(default)]
     pub proven: bool,
+    /// The names of the volumes that were added to its spec later, when they took over the files of a replica.
+    #[serde(default)]
+    pub later_volumes: Vec<String>,
     /// Of the spec's canonical encoding.
     pub digest: SpecDigest,
     pub spec: Box<AppSpec>,

@@ -200,6 +200,14 @@ impl App {
 }
 
 impl Revision {
+    /// Returns its spec without [`Self::later_volumes`].
+    pub fn as_applied(&self) -> AppSpec {
+        let mut spec = *self.spec.clone();
+        spec.template.main.mounts.volumes.retain(|mount| !self.later_volumes.contains(&mount.name));
+        spec.volume_sizes.retain(|name, _| !self.later_volumes.contains(name));
+        spec
+    }
+
     /// Returns whether replicas of another revision run the same program.
     pub fn runs_like(&self, number: RevisionNumber) -> bool {
         let same = |(first, last): &(RevisionNumber, RevisionNumber)| (*first..=*last).contains(&number);

@@ -134,7 +134,17 @@ impl Application<'_> {
 
     pub(super) fn revision(&self, spec: &AppSpec, digest: SpecDigest, number: RevisionNumber) -> Revision {
         let (spec, at, by) = (Box::new(spec.clone()), self.command.at, self.command.by.clone());
-        Revision { number, runs_since: number, same_as: Vec::new(), proven: false, digest, spec, at, by }
+        Revision {
+            number,
+            runs_since: number,
+            same_as: Vec::new(),
+            proven: false,
+            later_volumes: Vec::new(),
+            digest,
+            spec,
+            at,
+            by,
+        }
     }
 
     pub(super) fn change_app(

@@ -42,6 +42,8 @@ impl Application<'_> {
         let revisions = [&mut app.current].into_iter().chain(&mut app.previous).chain(&mut app.last_good);
         for revision in revisions.chain(&mut app.earlier) {
             if let Some(new) = kept.revisions.get(&revision.number) {
+                let is_new = |name: &String| revision.spec.volumes().iter().all(|old| old.name != *name);
+                revision.later_volumes.extend(new.spec.volumes().iter().map(|mount| mount.name.clone()).filter(is_new));
                 (revision.spec, revision.digest) = (new.spec.clone(), new.digest);
             }
         }

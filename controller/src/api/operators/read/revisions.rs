@@ -26,7 +26,8 @@ pub(crate) fn revisions(app: &App, stays: Option<bellows_types::RevisionNumber>)
         waiting: (stays.is_some() || app.rollout == RolloutPhase::Deferred || app.is_stopped_for_run())
             && one.number == app.current.number,
         stopped: matches!(app.rollout, RolloutPhase::Stopped(_)) && one.number == app.current.number,
-        spec: Some((&*one.spec).into()),
+        // People edit the newest one, which must not drop a volume.
+        spec: Some(if one.number == app.current.number { (&*one.spec).into() } else { (&one.as_applied()).into() }),
     });
     ListRevisionsResponse { revisions: revisions.collect(), generation: app.generation.0, wanted: app.wanted }
 }
