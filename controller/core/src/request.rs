@@ -236,7 +236,7 @@ pub struct RunRequest {
     pub deadline: Option<Millis>,
 }
 
-/// What a request stores besides its apps.
+/// What a request stores or needs besides its apps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyExtras {
     /// The secrets of a project, each once.
@@ -245,6 +245,8 @@ pub struct ApplyExtras {
     pub pulls: Vec<PlannedImage>,
     /// For a dry run: the images that its client would build and load first.
     pub builds: Vec<PlannedImage>,
+    /// The names of the volumes that must exist already.
+    pub external_volumes: BTreeSet<String>,
 }
 
 /// Has the fields of [`Request::SetSecret`].

@@ -12,7 +12,7 @@ use super::project_secrets::RequestedSecrets;
 use super::rollbacks::{self, RestoredSpec};
 use super::{
     AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, architectures, certificates, image_defaults,
-    projects, relations, replica_counts, signals, volume_groups,
+    nested_volumes, new_volumes, projects, relations, replica_counts, signals, volume_groups,
 };
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
@@ -53,6 +53,7 @@ pub(super) fn apply(
         Some(kept) => (relations::pruned(ctx.view.model, &apps, kept)?, fingerprint(&(&requested, kept))),
         None => (BTreeSet::new(), fingerprint(&requested)),
     };
+    new_volumes::check_external(ctx.view.model, &apps, &extras.external_volumes)?;
     let mut secrets = RequestedSecrets { new: Vec::new(), unfit: unfit_secrets, readings };
     secrets.add(&ctx.view, extras.secrets, &apps, &removed)?;
     let mut notices = Vec::new();
@@ -282,9 +283,9 @@ fn release(
     relations::check(model, &specs, &removed)?;
     projects::check(view, &specs, &removed)?;
     super::covered_files::check(view, &specs)?;
-    specs
-        .iter()
-        .try_for_each(|spec| projects::check_room_at_files(view, spec).map_err(|why| why.of_app(spec, apps.len())))?;
+    let check_files =
+        |spec| nested_volumes::check(model, spec).and_then(|()| projects::check_room_at_files(view, spec));
+    specs.iter().try_for_each(|spec| check_files(spec).map_err(|why| why.of_app(spec, apps.len())))?;
     let ports = PortCheck::new(*view, &specs, &removed);
     if let Some((spec, problem)) = specs.iter().find_map(|spec| Some((spec, ports.problem(spec)?))) {
         return Err(Refusal::Conflict(problem).of_app(spec, apps.len()));
@@ -343,7 +344,7 @@ fn provide_volumes(
         apps[group[0]].notices.splice(..0, notices);
     }
     let new_volumes = planner.into_new_volumes();
-    super::new_volumes::describe(view, apps, &new_volumes, kept_files);
+    new_volumes::describe(view, apps, &new_volumes, kept_files);
     Ok(new_volumes)
 }
 

@@ -9,8 +9,9 @@ use bellows_types::app::mounts::{FileMount, OnNewImage, VolumeMount, is_within};
 use bellows_types::image_name::BUILT_PREFIX;
 
 use super::folder_volumes::is_for_folder;
-use super::image_volumes::{as_running, fill_command, node_of_oldest_replica};
+use super::image_volumes::{as_running, fill_command, node_of_oldest_replica, overlaps};
 use super::migrate::was_built_in;
+use super::nested_volumes::may_have_data;
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::volume_keys;
@@ -72,42 +73,37 @@ pub(super) fn writes_to_layer(running: &AppSpec, mount: &VolumeMount) -> bool {
     has_one_set_of_files && running.job().is_none() && !running.declares_folder(&mount.path)
 }
 
-/// Refuses to move a volume to a path where the same program may have written all along, as after a mistyped path.
+/// Refuses to move a volume if the same program would miss files: those of the volume, or those that it has written to
+/// the new path all along, as after a mistyped path.
 pub(super) fn check_moved(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
     let Some(app) = view.model.app_named(spec).filter(|_| view.model.group.stores_new_data()) else { return Ok(()) };
     let has_files = view.replicas_of(app.id).next().is_some() || view.state.volumes.layers_of(app.id).next().is_some();
-    if !has_files {
-        return Ok(());
-    }
     let running = as_running(view.model, &app.serving().spec);
     let is_new_path = |new: &VolumeMount| {
         let history = app.history();
         let mut earlier = history.iter().flat_map(|revision| revision.spec.volumes());
         earlier.all(|old| (&old.name, &old.path) != (&new.name, &new.path))
     };
-    for new in spec.volumes().iter().filter(|new| !new.read_only && !new.no_copy && writes_to_layer(&running, new)) {
-        let Some(old) = running.volumes().iter().find(|old| old.name == new.name && is_new_path(new)) else { continue };
-        if program_at(&app.serving().spec, &new.path) != program_at(spec, &new.path) {
+    for new @ VolumeMount { name, path, .. } in spec.volumes().iter().filter(|new| !new.read_only) {
+        let Some(old) = running.volumes().iter().find(|old| old.name == *name && is_new_path(new)) else { continue };
+        if program_at(&app.serving().spec, path) != program_at(spec, path) {
             continue;
         }
-        // No takeover would include the files of the volume within that folder.
-        if is_within(&old.path, &new.path) {
+        let earlier = &old.path;
+        let has_own_data = may_have_data(view.model, spec, old) && !spec.template.main.mounts.has_source(new);
+        if overlaps(earlier, path) && has_own_data {
             return Err(Refusal::Conflict(format!(
-                "volume {} has the files of {inner}, and at {outer} the service would not find them. Keep it at {inner}; \
-                 to keep the other files of {outer} too, add a second volume there",
-                new.name,
-                inner = old.path,
-                outer = new.path,
+                "volume {name} has the files of {earlier}. At {path} they would be in other folders, and the service \
+                 would not find them. Keep it at {earlier}; for a volume at {path}, add a second one"
             )));
         }
-        return Err(Refusal::Conflict(format!(
-            "volume {name} has the files of {}, and would hide what the service has written to {path}.\n  \
-             if that path was a mistake: give the volume another name, and it takes over the files in {path}\n  \
-             to use volume {name} as it is: first apply the file without that mount",
-            old.path,
-            name = new.name,
-            path = new.path,
-        )));
+        if has_files && !new.no_copy && writes_to_layer(&running, new) {
+            return Err(Refusal::Conflict(format!(
+                "volume {name} has the files of {earlier}, and would hide what the service has written to {path}.\n  \
+                 if that path was a mistake: give the volume another name, and it takes over the files in {path}\n  \
+                 to use volume {name} as it is: first apply the file without that mount",
+            )));
+        }
     }
     Ok(())
 }

@@ -8,7 +8,8 @@ use bellows_types::app::files::is_placeholder;
 use bellows_types::app::mounts::{FileMount, Mounts, OnConflict, OnNewImage, VolumeMount, is_within};
 use bellows_types::app::names::{dashed, is_volume_of_folder, shortened};
 
-use super::image_volumes::{describe_hiding, is_for_image, node_flag};
+use super::image_volumes::{is_for_image, node_flag};
+use super::nested_volumes::may_have_data;
 use crate::model::Model;
 use crate::model::volumes::{key_in_command, volume_keys};
 
@@ -19,17 +20,11 @@ pub(super) fn hidden_files(
     spec: &AppSpec,
     wanted: &BTreeSet<String>,
 ) -> Option<String> {
-    let has_data = |(key, old): &(String, &VolumeMount)| {
-        !old.read_only && model.volumes.get(key).is_some_and(|one| one.is_created())
-    };
+    let has_data = |(_, old): &(String, &VolumeMount)| is_for_folder(before, old) && may_have_data(model, before, old);
     replaced_volume(before, spec).or_else(|| {
         volume_keys(before).zip(before.volumes()).filter(has_data).find_map(|(key, old)| {
-            if !is_for_folder(before, old) {
-                let stays = spec.volumes().iter().any(|new| (&new.name, &new.path) == (&old.name, &old.path));
-                return split_folder(model, spec, old).filter(|_| stays);
-            }
-            let renamed = renamed_folder(model, spec, &key, old).filter(|_| !wanted.contains(&key));
-            merged_folder(spec, old).or(renamed).or_else(|| split_folder(model, spec, old))
+            merged_folder(spec, old)
+                .or_else(|| renamed_folder(model, spec, &key, old).filter(|_| !wanted.contains(&key)))
         })
     })
 }
@@ -86,22 +81,11 @@ pub(super) fn is_for_folder(spec: &AppSpec, mount: &VolumeMount) -> bool {
 }
 
 /// Returns whether `inner` has the folder that `outer` shows at the same path under Docker.
-fn is_subfolder(spec: &AppSpec, inner: &VolumeMount, outer: &VolumeMount) -> bool {
+pub(super) fn is_subfolder(spec: &AppSpec, inner: &VolumeMount, outer: &VolumeMount) -> bool {
     let Some(path) = inner.path.strip_prefix(&outer.path).filter(|path| path.starts_with('/')) else { return false };
     let start = outer.name.strip_suffix("-dir").filter(|_| !outer.name.contains("--"));
     let start = start.map_or_else(|| outer.name.clone(), |project| format!("{project}--dir"));
     is_for_folder(spec, outer) && inner.name == shortened(format!("{start}-{}", dashed(path)))
-}
-
-/// Finds a new volume within that of a folder. A mount of other files hides that part under Docker too.
-fn split_folder(model: &Model, spec: &AppSpec, old: &VolumeMount) -> Option<String> {
-    let is_hiding = |(key, new): &(String, &VolumeMount)| {
-        let is_empty =
-            new.path != old.path && is_within(&new.path, &old.path) && !spec.template.main.mounts.has_source(new);
-        !model.volumes.contains_key(key) && (is_empty || is_subfolder(spec, new, old))
-    };
-    let (key, new) = volume_keys(spec).zip(spec.volumes()).find(is_hiding)?;
-    Some(describe_hiding(model, spec, old, &key, new))
 }
 
 /// Finds a folder that loses its own mount, and is then a part of the volume around it.

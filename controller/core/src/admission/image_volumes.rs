@@ -7,7 +7,6 @@ use bellows_types::app::names::{dashed, shortened};
 use bellows_types::{AppSpec, Bytes, NodeId, ReplicaId, RevisionNumber};
 
 use super::covered_files::{covering_volumes, filled_volumes};
-use super::migrate::was_built_in;
 use super::upgrade::require_latest;
 use crate::context::ClusterView;
 use crate::model::command::{AppDeclaration, KeptFiles, Refusal};
@@ -39,7 +38,6 @@ pub(super) fn complete(
     });
     let added_before: Vec<_> = added_before.collect();
     added_before.iter().try_for_each(|(_, mount)| check_not_replaced(view.model, spec, mount))?;
-    added_before.iter().try_for_each(|(_, mount)| check_not_hidden(view.model, spec, mount))?;
     let mut paths: Vec<String> = added_before.iter().map(|(_, mount)| mount.path.clone()).collect();
     paths.retain(|path| !spec.declares_folder(path));
 
@@ -195,42 +193,6 @@ pub(super) fn check_not_dropped(model: &Model, spec: &AppSpec) -> Result<(), Ref
     before.volumes().iter().filter(is_dropped).try_for_each(|old| check_not_replaced(model, spec, old))
 }
 
-/// Refuses an empty volume within one that Bellows has added. One that follows a source is not empty, but it
-/// lacks what the service has written to a folder that version 0.4 has built onto its image.
-fn check_not_hidden(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> Result<(), Refusal> {
-    let was_writable = |path| model.app_named(spec).is_some_and(|app| was_built_in(&app.current.spec, spec, path));
-    let mut mounts = volume_keys(spec).zip(spec.volumes());
-    let hiding = mounts.find(|(key, mount)| {
-        is_within(&mount.path, &earlier.path)
-            && !model.volumes.contains_key(key)
-            && (!spec.template.main.mounts.has_source(mount) || was_writable(&mount.path))
-    });
-    let Some((key, new)) = hiding else { return Ok(()) };
-    let around = volume_keys(spec).zip(spec.volumes()).filter(|(key, mount)| {
-        model.volumes.contains_key(key) && is_within(&new.path, &mount.path) && is_within(&mount.path, &earlier.path)
-    });
-    let innermost = around.map(|(_, mount)| mount).max_by_key(|mount| mount.path.len());
-    Err(Refusal::Conflict(describe_hiding(model, spec, innermost.unwrap_or(earlier), &key, new)))
-}
-
-pub(super) fn describe_hiding(
-    model: &Model,
-    spec: &AppSpec,
-    earlier: &VolumeMount,
-    key: &str,
-    new: &VolumeMount,
-) -> String {
-    let VolumeMount { name, path, .. } = new;
-    format!(
-        "volume {} keeps the files of {path} already, and the new volume {name} would hide them.\n  \
-         to keep them where they are: remove the new mount\n  \
-         to move them: make the app stop writing there, such as with its maintenance mode, run `{}`, and apply the file\n  \
-         to start empty: run that command with an empty folder",
-        earlier.name,
-        fill_command(key, &format!("{}:{path}", spec.name), spec.volume_size(name), &node_flag(model, spec, earlier)),
-    )
-}
-
 /// Returns the command that creates a volume from the files of replicas. Each source is `APP:/PATH`.
 pub(super) fn fill_command(key: &str, sources: &str, size: Bytes, node_flag: &str) -> String {
     format!("bellows volume fill {} {sources}{node_flag} --size {}Mi", key_in_command(key), size.0.div_ceil(1 << 20))
@@ -277,7 +239,7 @@ pub(super) fn check_assumed_sharing(
     )))
 }
 
-fn overlaps(one: &str, other: &str) -> bool {
+pub(super) fn overlaps(one: &str, other: &str) -> bool {
     is_within(one, other) || is_within(other, one)
 }
 

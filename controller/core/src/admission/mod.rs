@@ -12,6 +12,7 @@ mod folder_volumes;
 mod image_defaults;
 pub(crate) mod image_volumes;
 mod migrate;
+mod nested_volumes;
 mod new_volumes;
 mod nodes_for_volumes;
 mod orphans;

@@ -1,6 +1,6 @@
-//! Tells the operator about the new volumes of a request, as far as the files do not show them.
+//! Refuses or announces the new volumes of a request, as far as the files do not ask for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_types::app::mounts::VolumeMount;
 use bellows_types::reason::count;
@@ -9,10 +9,24 @@ use bellows_types::{AppSpec, Bytes, NodeId};
 use super::AdmittedApp;
 use super::image_volumes::is_added;
 use crate::context::ClusterView;
-use crate::model::command::KeptFiles;
-use crate::model::volumes::volume_keys;
+use crate::model::Model;
+use crate::model::command::{KeptFiles, Refusal};
+use crate::model::volumes::{key_in_command, volume_keys};
+use crate::request::AppRequest;
 
 const MAX_LISTED_VOLUMES: usize = 20;
+
+/// Refuses to create a volume that the file only uses. Its data is elsewhere, or its name is mistyped.
+pub(super) fn check_external(model: &Model, apps: &[AppRequest], names: &BTreeSet<String>) -> Result<(), Refusal> {
+    let mut mounts = apps.iter().flat_map(|app| volume_keys(&app.spec).zip(app.spec.volumes()));
+    let missing = mounts.find(|(key, mount)| names.contains(&mount.name) && !model.volumes.contains_key(key));
+    let Some((key, _)) = missing else { return Ok(()) };
+    Err(Refusal::Conflict(format!(
+        "the external volume {key} does not exist in the cluster; create it with `bellows volume fill {} FOLDER`, \
+         from Docker's files or from an empty folder",
+        key_in_command(&key)
+    )))
+}
 
 /// Adds the notices. `new` has the node of each new volume.
 pub(super) fn describe(

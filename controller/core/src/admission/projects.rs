@@ -7,6 +7,7 @@ use bellows_types::app::mounts::{OnNewImage, VolumeMount, is_within};
 use bellows_types::{AppId, AppSpec, is_same_image};
 
 use super::folder_volumes;
+use super::nested_volumes::AFTER_REMOVAL;
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::{key_in_command, mounts_volume, volume_keys};
@@ -47,10 +48,7 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
 
 fn hidden_files_of_removed(model: &Model, spec: &AppSpec, wanted: &BTreeSet<String>) -> Option<String> {
     let problem = folder_volumes::hidden_files(model, model.removed_service(spec)?, spec, wanted)?;
-    Some(format!(
-        "{problem}\n  The service was removed. If a step needs it, first apply its earlier file. If you no longer need \
-         that data, delete its volume with `bellows volume rm`"
-    ))
+    Some(format!("{problem}\n  {AFTER_REMOVAL}"))
 }
 
 /// Finds a rolled-back service into whose mounted build context `spec` would begin to write the files of another build.
@@ -222,7 +220,14 @@ pub(super) fn covered_volumes(view: &ClusterView<'_>, spec: &AppSpec) -> Vec<Str
     let notice = |path: &String| {
         // A mounted build context takes the service's files over in the same step.
         let contexts = spec.volumes().iter().filter(|new| new.on_new_image == OnNewImage::Update);
-        let around = before.volumes().iter().chain(contexts).filter(|old| !old.read_only && is_within(path, &old.path));
+        let is_moved =
+            |old: &VolumeMount| mounts.volumes.iter().any(|new| new.name == old.name && new.path != old.path);
+        let around = before
+            .volumes()
+            .iter()
+            .filter(|old| !is_moved(old))
+            .chain(contexts)
+            .filter(|old| !old.read_only && is_within(path, &old.path));
         match around.max_by_key(|old| old.path.len()) {
             Some(VolumeMount { name, .. }) => Some(format!(
                 "the new mount hides what volume {name} has at {path}; those files stay in that volume and its backups"

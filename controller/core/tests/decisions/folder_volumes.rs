@@ -168,7 +168,7 @@ fn a_rollback_changes_only_the_folder_of_an_app_that_shares_it() {
 fn a_rollback_keeps_the_volumes_that_were_added_since() {
     let mut cluster = at_level(LATEST);
     change(&mut cluster, apply(AppSpec { disposable: vec!["/html".to_owned()], ..app("web", 1) }));
-    for paths in [&["/html"][..], &["/html", "/html/uploads"]] {
+    for paths in [&["/html"][..], &["/html", "/uploads"]] {
         change(&mut cluster, apply(with_volumes(app("web", 1), paths)));
         create_volume(&mut cluster);
     }

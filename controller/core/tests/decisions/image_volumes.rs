@@ -1,6 +1,7 @@
 //! What the `VOLUME`s of an image become.
 
 mod added_volumes;
+mod nested_volumes;
 mod stored_apps;
 
 use bellows_core::Config;
@@ -135,7 +136,8 @@ fn several_replicas_need_a_choice() {
 #[test]
 fn a_new_volume_does_not_hide_one_that_was_added_for_the_image() {
     let mut cluster = cluster();
-    cluster.accept(with_folders(app("db", 1), &["/data"]));
+    deploy(&mut cluster, with_folders(app("db", 1), &["/data"]));
+    create_volume(&mut cluster);
     let named = |name: &str, path: &str| {
         let mut spec = app("db", 1);
         spec.add_volume(

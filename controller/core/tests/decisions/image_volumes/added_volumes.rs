@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn with_own_volume(path: &str) -> AppSpec {
+pub fn with_own_volume(path: &str) -> AppSpec {
     let mut spec = app("db", 1);
     spec.add_volume(
         VolumeMount { name: "own".to_owned(), path: path.to_owned(), ..Default::default() },
@@ -152,19 +152,6 @@ fn no_volume_takes_over_the_files_of_one_of_several_replicas() {
 }
 
 #[test]
-fn a_volume_is_not_advised_to_move_to_the_folder_around_it() {
-    let mut cluster = cluster();
-    deploy(&mut cluster, apply(with_own_volume("/pg/data")));
-    create_volume(&mut cluster);
-    let with = |name: &str, value: &str| {
-        apply(with_own_volume("/pg").with_template(|one| one.main.env = [(name.to_owned(), value.to_owned())].into()))
-    };
-    refuse(&mut cluster, apply(with_own_volume("/pg")), "Keep it at /pg/data");
-    refuse(&mut cluster, with("TZ", "UTC"), "Keep it at /pg/data");
-    cluster.accept(with("PGDATA", "/pg"));
-}
-
-#[test]
 fn an_app_without_a_replica_starts_no_revision_without_its_new_shared_volume() {
     let mut cluster = cluster();
     deploy(&mut cluster, apply(app("db", 1)));
@@ -190,24 +177,14 @@ fn a_service_that_is_renamed_after_its_removal_is_told_of_its_earlier_volume() {
 }
 
 #[test]
-fn an_empty_volume_within_a_declared_one_is_refused_for_a_project_and_undone_by_a_rollback_if_it_fails() {
-    let with_inner = |mut spec: AppSpec| {
-        let (name, path) = ("inner".to_owned(), "/html/uploads".to_owned());
-        spec.add_volume(VolumeMount { name, path, ..Default::default() }, Bytes(4 << 30));
-        apply(spec)
-    };
-    for project in [Some("shop".to_owned()), None] {
-        let mut cluster = cluster();
-        let outer = with_own_volume("/html").with_template(|template| template.project.clone_from(&project));
-        deploy(&mut cluster, apply(outer.clone()));
-        create_volume(&mut cluster);
-        cluster.run(A_WHILE);
-        if project.is_some() {
-            refuse(&mut cluster, with_inner(outer), "the new volume inner would hide them");
-            continue;
-        }
-        cluster.accept(with_inner(outer));
-        cluster.accept(revise("db", Some(1)));
-        assert_eq!(volumes(&cluster, "db"), ["own:/html"]);
-    }
+fn a_rollback_does_not_go_past_an_added_volume_to_an_earlier_release() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, apply(app("db", 1).with_image("earlier")));
+    deploy(&mut cluster, apply(app("db", 1)));
+    deploy(&mut cluster, apply(with_own_volume("/rows")));
+    create_volume(&mut cluster);
+    refuse(&mut cluster, revise("db", Some(0)), "has only got volume own since revision 2");
+
+    cluster.accept(revise("db", Some(1)));
+    assert_eq!(volumes(&cluster, "db"), ["own:/rows"]);
 }

@@ -1,6 +1,6 @@
 //! Converts requests for new revisions of apps. It adds what the core cannot know: the digests of images, and facts about secrets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bellows_core::Core;
 use bellows_core::admission::{AdmittedAction, AdmittedApp, AdmittedRequest};
@@ -8,7 +8,6 @@ use bellows_core::input::{AppRequest, ApplyExtras, Request};
 use bellows_core::model::command::{Change, Outcome};
 use bellows_core::model::grant::AccessTarget;
 use bellows_core::model::secrets::NewSecret;
-use bellows_core::model::volumes::{key_in_command, volume_keys};
 use bellows_core::model::{App, split_key};
 use bellows_proto::operator::{
     AppChanged, AppToApply, ApplyAppsRequest, ApplyAppsResponse, ApplyRequest, PromoteRequest, PrunedApp,
@@ -58,7 +57,6 @@ impl Services {
         if !request.dry_run && apps.iter().flat_map(|app| app.spec.packed_files()).any(|digest| digest == NOT_BUILT) {
             return Err(Status::invalid_argument("large files were not sent; use `bellows apply`"));
         }
-        self.require_volumes(&apps, request.external_volumes.into_iter().collect()).await?;
         let secrets = self.project_secrets(by, request.secrets).await?;
         let unbuilt = if request.dry_run { request.builds } else { Vec::new() };
         let builds = self.planned_builds(by, unbuilt.clone())?;
@@ -77,7 +75,8 @@ impl Services {
         let stores_secret = !request.dry_run && secrets.iter().any(|secret| secret.value.is_some());
         let _in_turn = if stores_secret { Some(self.secret_lock.lock().await) } else { None };
         let pulls = images.iter_mut().filter_map(|image| image.to_pull.take()).collect();
-        let extras = ApplyExtras { secrets, pulls, builds };
+        let extras =
+            ApplyExtras { secrets, pulls, builds, external_volumes: request.external_volumes.into_iter().collect() };
         let admitted = Request::Apply { apps, unfit_secrets, certificates, prune_except, extras };
         let mut changes = match request.dry_run {
             true => self.dry_run(by, admitted, all_specs).await?,
@@ -100,22 +99,6 @@ impl Services {
         let telemetry = self.telemetry.clone();
         let read = move |core: &Core| blocked_egress(core, &telemetry.lock(), None);
         Ok(self.driver.read(read).await?.map(|notice| (index, notice)))
-    }
-
-    /// Refuses to create a volume that the file only uses. Its data is elsewhere, or its name is mistyped.
-    async fn require_volumes(&self, apps: &[AppRequest], names: BTreeSet<String>) -> Result<(), Status> {
-        let mounts = apps.iter().flat_map(|app| volume_keys(&app.spec).zip(app.spec.volumes()));
-        let keys: Vec<String> = mounts.filter(|(_, mount)| names.contains(&mount.name)).map(|(key, _)| key).collect();
-        if keys.is_empty() {
-            return Ok(());
-        }
-        let find = move |core: &Core| keys.into_iter().find(|key| !core.model().volumes.contains_key(key));
-        let Some(key) = self.driver.read(find).await? else { return Ok(()) };
-        Err(Status::failed_precondition(format!(
-            "the external volume {key} does not exist in the cluster; create it with `bellows volume fill {} FOLDER`, \
-             from Docker's files or from an empty folder",
-            key_in_command(&key)
-        )))
     }
 
     /// Restarts an app, or returns to a revision.
