@@ -57,7 +57,8 @@ fn is_empty(file: &FileMount) -> bool {
 
 /// Removes the empty source of a volume, unless it has to delete the files of an earlier source. It would start a rollout.
 pub(super) fn drop_unneeded_sources(model: &Model, spec: &mut AppSpec) {
-    let before = model.app_named(spec).map(|app| &app.current.spec.template.main.mounts.files);
+    let before = model.app_named(spec).map(|app| &*app.current.spec).or_else(|| model.removed_service(spec));
+    let before = before.map(|before| &before.template.main.mounts.files);
     let Mounts { files, volumes, .. } = &mut spec.template.main.mounts;
     for volume in volumes {
         let is_unneeded = |file: &mut FileMount| {

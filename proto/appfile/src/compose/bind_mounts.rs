@@ -40,9 +40,9 @@ pub enum BindTranslation {
 
 /// How the files of a source get into its volume.
 pub enum VolumeFiles {
-    /// The source is missing, or is an empty folder for data.
+    /// The source is a missing or empty folder for data.
     None,
-    /// As `files` of the app. If the source is empty now, the volume loses the files that it had.
+    /// As `files` of the app. If the source is missing or empty now, the volume loses the files that it had.
     Copy,
     /// The built image has them.
     InImage,
@@ -330,10 +330,7 @@ fn new_volume(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
             .refuse(format!("{shown} and {other} overlap, but would be separate volumes; use folders side by side"));
     }
     let key = volume_key(draft, mount, source)?;
-    let follows = source.is_dir()
-        && !is_data(source, target)
-        && is_single(draft.service)
-        && is_kept_in_volume(draft, source, &key);
+    let follows = !is_data(source, target) && is_single(draft.service) && is_kept_in_volume(draft, source, &key);
     Ok(BindTranslation::Volume { key, files: if follows { VolumeFiles::Copy } else { VolumeFiles::None } })
 }
 
@@ -354,7 +351,7 @@ fn is_data(source: &Path, target: &str) -> bool {
 }
 
 fn is_for_database(source: &Path, target: &str) -> bool {
-    let is_state = source.is_dir() && Path::new(target).parent() == Some(Path::new("/var/lib"));
+    let is_state = !source.is_file() && Path::new(target).parent() == Some(Path::new("/var/lib"));
     has_name(target, DATABASE_NAMES) || is_state || has_ending(source, DATA_ENDINGS)
 }
 

@@ -23,9 +23,12 @@ pub struct GitState {
     pub checkout: String,
 }
 
-/// The patterns do not depend on where the repository is checked out.
+/// The patterns do not depend on where the repository is checked out. The source may be missing.
 pub fn of_git(source: &Path) -> io::Result<GitState> {
-    let source = source.canonicalize()?;
+    let existing = source.ancestors().find(|folder| folder.exists()).unwrap_or(source);
+    let missing = source.strip_prefix(existing).map_err(io::Error::other)?;
+    let existing = existing.canonicalize()?;
+    let source: PathBuf = existing.iter().chain(missing).collect();
     let above = source.ancestors().take_while(|folder| !folder.join(".git").exists()).filter_map(Path::parent);
     let mut patterns = Vec::new();
     for folder in above.collect::<Vec<_>>().into_iter().rev() {
@@ -51,7 +54,7 @@ pub fn of_git(source: &Path) -> io::Result<GitState> {
     let pattern = |path: &String| if path == "./" { ALL.to_owned() } else { format!("/{}", escaped(path)) };
     let untracked = untracked(&source, &["--exclude-standard"])?;
     patterns.extend(untracked.iter().flatten().map(pattern));
-    Ok(GitState { patterns, tracks_others: untracked.is_some(), checkout: checkout_of(&source)? })
+    Ok(GitState { patterns, tracks_others: untracked.is_some(), checkout: checkout_of(&existing)? })
 }
 
 /// A build may delete the source folder and create it again, so its repository identifies it if it has one.
@@ -68,9 +71,9 @@ pub fn is_all_tracked(folder: &Path) -> io::Result<bool> {
     Ok(untracked(&folder.canonicalize()?, &[])?.is_some_and(|paths| paths.is_empty()))
 }
 
-/// Returns `None` without git or outside a repository.
+/// Returns `None` without git, outside a repository, or for a missing folder.
 fn untracked(source: &Path, options: &[&str]) -> io::Result<Option<Vec<String>>> {
-    if !source.ancestors().any(|folder| folder.join(".git").exists()) {
+    if !source.exists() || !source.ancestors().any(|folder| folder.join(".git").exists()) {
         return Ok(None);
     }
     let arguments = ["ls-files", "-z", "--others", "--directory", "--no-empty-directory"];

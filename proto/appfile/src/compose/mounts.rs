@@ -193,6 +193,10 @@ fn add_volume_files(
     }
     match files {
         VolumeFiles::None => return Ok(()),
+        // Git deletes a folder with its last file.
+        VolumeFiles::Copy if !source.exists() => {
+            draft.app.push("files", mount.holding(json!({ "path": path, "entries": [] })));
+        }
         VolumeFiles::Copy => add_copy(draft, mount, &source, path),
         VolumeFiles::InImage => {
             let text = "gets its files from the built image, so it lacks what .dockerignore lists, and only `apply --build` brings changes, which deletes the files outside volumes as under Docker; `bellows cp` adds other files";

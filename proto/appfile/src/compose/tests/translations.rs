@@ -61,6 +61,8 @@ fn mounts_keep_data_or_say_that_they_do_not() {
                 "volumes: ['./data:/a', './empty:/b', /c]",
                 &["name: shop--dir-data", "name: shop--dir-empty", "name: shop--web-c"],
             ),
+            ("volumes: ['./gone:/plugins']", &["name: shop--dir-gone", "entries: []"]),
+            ("volumes: ['./gone:/uploads', './pg2:/var/lib/pg']", &["name: shop--dir-gone", "!\nfiles"]),
             ("volumes: ['/srv/media:/a', '/etc/localtime:/etc/localtime']", &["writable: true", "TZ"]),
             (
                 "build: app\n    volumes: ['./app:/app', /app/node_modules]",
