@@ -3,6 +3,7 @@
 //! The first two are recorded in the log when they are met. Later starts of the revision do not wait, so an outage of a dependency
 //! never keeps an app from replacing or adding replicas.
 
+use bellows_types::app::mounts::VolumeMount;
 use bellows_types::app::{DockerHealth, RunOptions};
 use bellows_types::{ExitStatus, Timestamp};
 
@@ -112,7 +113,18 @@ pub fn blocks_starts(view: &ClusterView<'_>, declared: &App) -> bool {
     declared.is_serving_revision_waiting()
         || (is_returning && !declared.is_on_trial())
         || (declared.recreates() && may_run_other_revision(view, declared))
+        || awaits_sole_writer(view, declared)
         || super::layers::awaits_files(view, declared, declared.serving())
+}
+
+/// Returns whether a replica of an earlier revision has a volume to itself that is shared now.
+fn awaits_sole_writer(view: &ClusterView<'_>, declared: &App) -> bool {
+    let serving = declared.serving();
+    let is_needed = |own: &VolumeMount| !own.shared && serving.spec.volumes().iter().any(|new| new.name == own.name);
+    let has_it = |revision| declared.revision(revision).is_some_and(|old| old.spec.volumes().iter().any(is_needed));
+    declared.has_volumes()
+        && !declared.stops_first()
+        && view.replicas_of(declared.id).any(|(_, one)| one.ownership.counts() && has_it(one.revision))
 }
 
 fn may_run_other_revision(view: &ClusterView<'_>, declared: &App) -> bool {

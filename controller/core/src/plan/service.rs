@@ -52,6 +52,7 @@ impl Features {
             is_changing: declared.fallback().is_some()
                 || is_moving
                 || declared.has_no_trial()
+                || (counts.outdated > 0 && declared.has_volumes())
                 || declared.runs.waits
                 || counts.leaving() + counts.trial > 0
                 || !status.moves.running.is_empty()
