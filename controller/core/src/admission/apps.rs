@@ -12,7 +12,7 @@ use super::project_secrets::RequestedSecrets;
 use super::rollbacks::{self, RestoredSpec};
 use super::{
     AdmissionContext, AdmittedAction, AdmittedApp, AdmittedRequest, architectures, certificates, image_defaults,
-    nested_volumes, new_volumes, projects, relations, replica_counts, signals, volume_groups,
+    nested_volumes, new_volumes, projects, relations, replica_counts, rollback_volumes, signals, volume_groups,
 };
 use crate::context::ClusterView;
 use crate::model::checks::check_fields;
@@ -96,8 +96,10 @@ pub(super) fn revise(
     let current = &*app.current.spec;
     let target = roll_back_to.map(|number| rollbacks::target(app, number)).transpose()?;
     let restarted = || current.clone().with_template(|template| template.restarts = current.template.restarts + 1);
-    let spec = target.map_or_else(restarted, |target| *target.spec.clone());
+    let spec = target.map_or_else(restarted, |target| rollback_volumes::with_empty_sources(app, target));
     let mut own = revised(ctx, app, spec, target.is_some(), folders)?;
+    own.notices
+        .extend(target.into_iter().flat_map(|target| rollback_volumes::describe_kept(target, &own.declaration.spec)));
 
     let others = target.map(|target| rollbacks::with_same_folder(&ctx.view, app, target)).unwrap_or_default();
     match target.filter(|_| roll_back_to == Some(0)) {
@@ -161,7 +163,7 @@ fn revised(
         }));
     }
     let folders = folders.get(&spec.template.main.image_digest).filter(|_| view.model.group.stores_new_data());
-    let kept = super::rollback_volumes::keep_present(view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
+    let kept = rollback_volumes::keep_present(view, app, &mut spec, folders.map_or(&[], Vec::as_slice))?;
     replace_despite_kept_files(&mut spec, kept.as_ref());
     super::migrate::keep_layer(&mut spec, Some(app));
     let mut notices = Vec::from_iter(projects::keep_layer_size(view.model, &mut spec));

@@ -1,7 +1,7 @@
 //! A rollback undoes a release and keeps the data: the earlier revision mounts the volumes that have it now.
 
 use bellows_types::AppSpec;
-use bellows_types::app::mounts::{Mounts, OnConflict, OnNewImage, VolumeMount};
+use bellows_types::app::mounts::{FileMount, Mounts, OnConflict, OnNewImage, VolumeMount, is_within};
 
 use super::folder_volumes::{has_mount_at, is_for_folder};
 use super::image_volumes::{complete, is_for_image, names_of_stored, undeclared};
@@ -12,6 +12,29 @@ use crate::model::command::{KeptFiles, Refusal};
 use crate::model::volumes::{mounts_volume, volume_keys};
 use crate::model::{App, Revision};
 
+/// Returns the spec of `target` with the empty sources that `apply` has dropped. They delete what later sources have written.
+pub(super) fn with_empty_sources(app: &App, target: &Revision) -> AppSpec {
+    let source = |spec: &'_ AppSpec, mount: &VolumeMount| {
+        let is_mounted = spec.volumes().iter().any(|one| (&one.name, &one.path) == (&mount.name, &mount.path));
+        spec.template.main.mounts.files.iter().find(|file| is_mounted && file.path == mount.path).map(|file| file.mode)
+    };
+    let (history, mut spec) = (app.history(), *target.spec.clone());
+    // A folder for data keeps the files of its earlier sources when it is empty.
+    let was_empty = |mount: &&VolumeMount| {
+        let mut until_then = history.iter().filter(|old| old.number <= target.number);
+        is_for_folder(&target.spec, mount)
+            && mount.no_copy
+            && mount.on_new_image != OnNewImage::Update
+            && until_then.all(|old| source(&old.spec, mount).is_none())
+    };
+    for mount in target.spec.volumes().iter().filter(was_empty) {
+        let Some(mode) = history.iter().find_map(|later| source(&later.spec, mount)) else { continue };
+        let empty = FileMount { path: mount.path.clone(), entries: Some(Vec::new()), mode, ..FileMount::default() };
+        spec.template.main.mounts.files.push(empty);
+    }
+    spec
+}
+
 /// Completes `spec`, a kept revision whose image has these `VOLUME`s. Returns the new volumes that get a replica's files.
 pub(super) fn keep_present(
     view: &ClusterView<'_>,
@@ -21,8 +44,9 @@ pub(super) fn keep_present(
 ) -> Result<Option<KeptFiles>, Refusal> {
     let current = &app.current.spec;
     for mount in current.volumes() {
-        let is_missed = replaces_copy(current, mount, spec) || was_added_since(view, app, mount, spec);
-        if let Some(kept) = is_missed.then(|| mount.clone()).or_else(|| in_place_of_left_volume(current, mount, spec)) {
+        let kept = replaces_copy(current, mount, spec).then(|| mount.clone());
+        let kept = kept.or_else(|| added_since(view, app, mount, spec));
+        if let Some(kept) = kept.or_else(|| in_place_of_left_volume(current, mount, spec)) {
             spec.disposable.retain(|path| *path != kept.path);
             spec.add_volume(VolumeMount { on_conflict: OnConflict::Stop, ..kept }, current.volume_size(&mount.name));
             spec.release.recreates |= current.release.recreates;
@@ -75,18 +99,42 @@ fn replaces_copy(current: &AppSpec, mount: &VolumeMount, spec: &AppSpec) -> bool
     follows && has_copy && can_add(mount, spec)
 }
 
-/// Returns whether the volume has got data at a path where the earlier revision mounts nothing.
+/// Returns the mount that keeps a volume which has got data at a path where the earlier revision mounts nothing.
 ///
 /// A volume that only a failed revision has had may be the cause of that failure.
-fn was_added_since(view: &ClusterView<'_>, app: &App, mount: &VolumeMount, spec: &AppSpec) -> bool {
+fn added_since(view: &ClusterView<'_>, app: &App, mount: &VolumeMount, spec: &AppSpec) -> Option<VolumeMount> {
     let works = |old: &Revision| {
         old.proven || view.replicas_of(app.id).any(|(_, one)| one.observed.ready && old.runs_like(one.revision))
     };
     let has_used_it = |old: &&Revision| works(old) && old.spec.volumes().iter().any(|one| one.name == mount.name);
-    let has_data = !mount.read_only
-        && !app.current.spec.template.main.mounts.has_source(mount)
-        && app.history().iter().any(has_used_it);
-    has_data && !has_mount_at(spec, &mount.path) && spec.job().is_none() && can_add(mount, spec)
+    let has_data = !mount.read_only && app.history().iter().any(has_used_it);
+    if !has_data || has_mount_at(spec, &mount.path) || spec.job().is_some() || !can_add(mount, spec) {
+        return None;
+    }
+    let present = &app.current.spec.template.main.mounts;
+    if !present.has_source(mount) {
+        return Some(mount.clone());
+    }
+    // The earlier revision has the image's files there, so those become the source. Another app would get them too.
+    let is_around = |outer: &VolumeMount| outer.path != mount.path && is_within(&mount.path, &outer.path);
+    let has_files_of_image = !spec.template.main.mounts.covers(&mount.path) && !present.volumes.iter().any(is_around);
+    (has_files_of_image && !mount.shared).then(|| VolumeMount {
+        on_new_image: OnNewImage::Update,
+        tracked: true,
+        gitignore: Vec::new(),
+        checkout: String::new(),
+        ..mount.clone()
+    })
+}
+
+/// Returns a notice for each volume that `restored` has in addition to those that its revision was applied with.
+pub(super) fn describe_kept(target: &Revision, restored: &AppSpec) -> Vec<String> {
+    let earlier = target.as_applied();
+    let kept = restored.volumes().iter().filter(|mount| earlier.volumes().iter().all(|old| old.path != mount.path));
+    kept.map(|VolumeMount { name, path, .. }| {
+        format!("volume {name} stays at {path} with what the app has written there")
+    })
+    .collect()
 }
 
 fn can_add(mount: &VolumeMount, spec: &AppSpec) -> bool {

@@ -168,7 +168,11 @@ impl App {
         let mounts = &next.template.main.mounts;
         let writes = mounts.volumes.iter().any(|volume| !volume.read_only && mounts.has_source(volume));
         let is_return = writes && self.active_specs().all(|spec| !spec.runs_same(next));
-        let has_worked = is_return && self.history().iter().any(|old| old.proven && old.spec.runs_same(next));
+        // A rollback changes the volumes of its revision, and their sources.
+        let is_same = |old: &AppSpec| {
+            old.runs_same(next) || (is_rollback && without_volumes(old).runs_same(&without_volumes(next)))
+        };
+        let has_worked = is_return && self.history().iter().any(|old| old.proven && is_same(&old.spec));
         has_worked.then(|| is_rollback && !self.may_hide_files_of(next))
     }
 
@@ -213,6 +217,14 @@ impl Revision {
         let same = |(first, last): &(RevisionNumber, RevisionNumber)| (*first..=*last).contains(&number);
         (self.runs_since..=self.number).contains(&number) || self.same_as.iter().any(same)
     }
+}
+
+fn without_volumes(spec: &AppSpec) -> AppSpec {
+    spec.clone().with_template(|template| {
+        let mounts = &mut template.main.mounts;
+        let volumes = std::mem::take(&mut mounts.volumes);
+        mounts.files.retain(|file| volumes.iter().all(|volume| volume.path != file.path));
+    })
 }
 
 /// With policies the count stays, within the new bounds.

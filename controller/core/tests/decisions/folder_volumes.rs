@@ -1,5 +1,7 @@
 //! Changes of a Compose service that could cost what it has written: into a mounted folder, or outside its volumes.
 
+mod returns;
+
 use bellows_core::input::{AppRequest, Request};
 use bellows_core::model::command::Outcome;
 use bellows_types::app::files::{DeclaredContent, DeclaredEntry};

@@ -89,7 +89,7 @@ fn a_writable_folder_gets_only_the_changes_of_its_source() {
     project.must("apply -f . --wait");
     assert_eq!(shell(cli, "shop-web", list).trim(), expected);
     assert_eq!(shell(cli, "shop-web", "echo -n late >/conf/late"), "");
-    project.must("rollback shop-web --wait");
+    project.must("rollback shop-web --to 1 --wait");
     assert_eq!(shell(cli, "shop-web", "busybox cat /conf/late"), "late");
     project.cluster.end();
 }

@@ -6,6 +6,7 @@ mod bind_mounts;
 mod case;
 mod data;
 mod folder_conflicts;
+mod folder_rollbacks;
 mod folder_updates;
 mod full_disk;
 

@@ -1,0 +1,66 @@
+//! A return to an earlier revision whose mounts differ.
+
+use super::*;
+
+#[test]
+fn a_rollback_empties_a_folder_that_has_got_its_first_file_since() {
+    let with_files = |entries: Vec<DeclaredEntry>| {
+        with_volume(0o755, OnConflict::Stop).with_template(|template| {
+            template.main.mounts.volumes[0].no_copy = true;
+            template.main.mounts.files[0].entries = Some(entries);
+        })
+    };
+    let sources = |cluster: &TestCluster| current(cluster, "web").template.main.mounts.files.clone();
+    let empty = with_files(Vec::new()).template.main.mounts.files;
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, apply(with_files(Vec::new())));
+    create_volume(&mut cluster);
+    assert_eq!(sources(&cluster), []);
+
+    change(&mut cluster, apply(with_files(vec![page()])));
+    change(&mut cluster, revise(Some(0)));
+    assert_eq!((sources(&cluster), may_fail(&cluster)), (empty.clone(), false));
+
+    change(&mut cluster, apply(with_files(vec![page()])));
+    change(&mut cluster, crate::support::app::remove("web"));
+    change(&mut cluster, apply(with_files(Vec::new())));
+    assert_eq!(sources(&cluster), empty);
+}
+
+#[test]
+fn a_rollback_keeps_a_newer_folder_mounted_with_the_files_of_the_image() {
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, apply(with_copy(0o755).with_template(|template| template.main.mounts.files.clear())));
+    change(&mut cluster, apply(with_volume(0o755, OnConflict::Stop)));
+    create_volume(&mut cluster);
+    let notice = crate::rollbacks::notices(&mut cluster, revise(Some(0)));
+    assert_eq!(notice, "volume shop--dir-site stays at /site with what the app has written there");
+
+    change(&mut cluster, revise(Some(0)));
+    let mounts = &current(&cluster, "web").template.main.mounts;
+    assert_eq!(
+        (mounts.files.len(), mounts.volumes[0].on_new_image, may_fail(&cluster)),
+        (0, OnNewImage::Update, false)
+    );
+}
+
+#[test]
+fn the_sole_writer_of_a_volume_stops_before_a_known_revision_shares_it() {
+    let alone = with_volumes(app("web", 1), &["/html"]);
+    let shared = with_volumes(app("web", 2), &["/html"]).with_template(|one| one.main.mounts.volumes[0].shared = true);
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, apply(alone.clone()));
+    create_volume(&mut cluster);
+    change(&mut cluster, apply(shared.clone()));
+    change(&mut cluster, apply(alone));
+    let web = cluster.app("web");
+    let [writer] = cluster.running(web)[..] else { panic!("these run: {:?}", cluster.running(web)) };
+
+    cluster.accept(apply(shared));
+    for _ in 0..1_000 {
+        cluster.run(Millis(10));
+        let running = cluster.running(web);
+        assert!(running == [writer] || !running.contains(&writer), "{running:?}");
+    }
+    assert_eq!(cluster.running(web).len(), 2);
+}
