@@ -203,7 +203,7 @@ impl UpgradedCluster {
             self.parts.cli.json(&["rm", name, "--wait"]);
         }
         drop(self.joined);
-        self.parts.end();
+        self.parts.end_with_held_files();
     }
 }
 
