@@ -12,7 +12,7 @@ use super::{OPERATION_TIME, start};
 use crate::context::ClusterView;
 use crate::model::command::{Change, NodeState, OperationStart, Refusal};
 use crate::model::operations::{Transfer, TransferSource, Work};
-use crate::model::volumes::{VolumeRecord, key_in_command, restore_command};
+use crate::model::volumes::{VolumeFile, VolumeRecord, key_in_command, restore_command};
 use crate::model::{App, split_key, with_tenant_flag};
 use crate::orphans::OrphanKind;
 use crate::state::replica::OwnershipStatus;
@@ -257,7 +257,13 @@ pub(super) fn transfer(
         Some(format!("volume {key} was moved or restored after the cluster's backup, and no node reports that data. A replica on an unreachable server may still write to it"))
     });
     let time = volumes.values().fold(Millis(0), |sum, record| sum + transfer_time(record.size));
-    let work = Work::Transfer(Transfer { source, to, volumes, keep_replaced: warning.is_some() });
+    // Two copies with writes of their own only change places, so neither expires.
+    let adopts_lasting_file = volumes.iter().any(|(key, record)| {
+        let file = record.adopted_from.map(|generation| VolumeFile { key: key.clone(), node: to, generation });
+        file.is_some_and(|file| !view.model.replaced.contains_key(&file))
+    });
+    let keep_replaced = warning.is_some() || adopts_lasting_file;
+    let work = Work::Transfer(Transfer { source, to, volumes, keep_replaced });
     OperationStart { deadline: view.now + time, warning, ..start(view, work) }
 }
 

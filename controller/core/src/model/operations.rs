@@ -53,7 +53,7 @@ pub struct Transfer {
     pub to: NodeId,
     /// The records after the commit. Their generations are assigned when the operation starts.
     pub volumes: BTreeMap<String, VolumeRecord>,
-    /// The replaced data does not expire, because its node was unreachable and it may have the only record of later writes.
+    /// The replaced data does not expire, because it may have the only record of some writes.
     pub keep_replaced: bool,
 }
 

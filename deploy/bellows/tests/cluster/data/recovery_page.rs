@@ -137,6 +137,13 @@ fn a_lost_node_returns_with_outdated_data() {
     assert!(cluster.cli.rows(&["orphan", "ls"])[0]["expires_unix_ms"].is_null());
     eventually(|| cluster.local.replica_processes("n1").first().cloned().map_or(Ok(()), Err));
     cluster.until_serves("n2", "first second");
+
+    for (adopted, left, rows) in [("n1", "n2", "first"), ("n2", "n1", "first second")] {
+        cluster.cli.json(&["orphan", "adopt", &format!("replaced/default/data/{adopted}")]);
+        cluster.until_serves(adopted, rows);
+        cluster.until_orphans(&[&format!("replaced/default/data/{left}")]);
+        assert!(cluster.cli.rows(&["orphan", "ls"])[0]["expires_unix_ms"].is_null());
+    }
     cluster.follow("Restore a volume whose node is lost", 1);
     cluster.until_orphans(&[]);
     cluster.local.down();
