@@ -43,6 +43,8 @@ pub(super) struct IgnoredPaths {
     /// Git ignores the whole source. It may be the output of a build or data, and no file is known to be either.
     covers_all: bool,
     tracks_others: bool,
+    /// The source has no files, and git does not confirm that. The app's file may have been copied without its folders.
+    may_be_missing: bool,
     checkout: String,
 }
 
@@ -55,10 +57,12 @@ impl IgnoredPaths {
             }
         }
         let matcher = builder.build().map_err(io::Error::other)?;
-        let mut ignored = Self { matcher, covers_all: false, tracks_others, checkout: String::new() };
+        let mut ignored =
+            Self { matcher, covers_all: false, tracks_others, may_be_missing: false, checkout: String::new() };
         let is_content =
             |entry: &&SourceEntry<'_>| !entry.is_folder() && !is_placeholder(&entry.path.to_string_lossy());
         let mut files = source.iter().filter(is_content).peekable();
+        ignored.may_be_missing = files.peek().is_none() && !tracks_others;
         // An empty source is a checkout, which deletes nothing that git ignores.
         ignored.covers_all = files.peek().is_some() && files.all(|entry| ignored.has(&entry.path, false));
         Ok(ignored)
@@ -107,7 +111,7 @@ pub(super) fn judge(write: &PlannedWrite<'_>, found: &str, ignored: &IgnoredPath
             return Verdict::Leave;
         } else if found == FOLDER
             || was_never_used
-            || (is_untouched && !was_created && !is_ignored && !old.was_untracked)
+            || (is_untouched && !was_created && !is_ignored && !old.was_untracked && !ignored.may_be_missing)
         {
             return Verdict::Write;
         }

@@ -71,13 +71,21 @@ pub fn is_all_tracked(folder: &Path) -> io::Result<bool> {
     Ok(untracked(&folder.canonicalize()?, &[])?.is_some_and(|paths| paths.is_empty()))
 }
 
-/// Returns `None` without git, outside a repository, or for a missing folder.
+/// Returns `None` without git, outside a repository, or for a folder that a sparse checkout leaves out.
 fn untracked(source: &Path, options: &[&str]) -> io::Result<Option<Vec<String>>> {
-    if !source.exists() || !source.ancestors().any(|folder| folder.join(".git").exists()) {
+    if source.exists() {
+        return list_files(source, &[&["--others", "--directory", "--no-empty-directory"], options].concat());
+    }
+    let existing = source.ancestors().find(|folder| folder.exists()).unwrap_or(source);
+    let tagged = list_files(existing, &["-t", "--", &format!(":(literal){}", source.display())])?;
+    Ok(tagged.filter(|files| files.iter().all(|file| !file.starts_with("S "))).map(|_| Vec::new()))
+}
+
+fn list_files(folder: &Path, options: &[&str]) -> io::Result<Option<Vec<String>>> {
+    if !folder.ancestors().any(|folder| folder.join(".git").exists()) {
         return Ok(None);
     }
-    let arguments = ["ls-files", "-z", "--others", "--directory", "--no-empty-directory"];
-    let output = match Command::new("git").args(arguments).args(options).current_dir(source).output() {
+    let output = match Command::new("git").args(["ls-files", "-z"]).args(options).current_dir(folder).output() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         output => output?,
     };
@@ -201,6 +209,25 @@ mod tests {
         fs::write(root.path().join(".git"), "gitdir: missing").expect("writable");
         let error = of_git(root.path()).expect_err("git fails").to_string();
         assert!(error.starts_with("git cannot list its untracked files: "), "{error}");
+    }
+
+    #[test]
+    fn git_confirms_a_missing_folder_unless_a_sparse_checkout_leaves_it_out() {
+        let root = tempfile::tempdir().expect("a folder");
+        let (site, is_confirmed) = (root.path().join("site"), |site| of_git(site).expect("readable").tracks_others);
+        let git = |arguments: &[&str]| {
+            let status = Command::new("git").args(arguments).current_dir(root.path()).status();
+            assert!(status.expect("git is installed").success());
+        };
+        assert!(!is_confirmed(&site));
+
+        fs::create_dir(&site).and_then(|()| fs::write(site.join("page"), "")).expect("writable");
+        git(&["init", "-q"]);
+        git(&["add", "."]);
+        fs::remove_dir_all(&site).expect("ours");
+        assert!(is_confirmed(&site));
+        git(&["update-index", "--skip-worktree", "site/page"]);
+        assert!(!is_confirmed(&site));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::folder_updates::track;
+use super::folder_updates::{stopped_rollout, track};
 use crate::builds::BuildProject;
 use crate::support::machine;
 use crate::together::shell;
@@ -32,6 +32,11 @@ fn the_only_file_of_a_folder_goes_with_a_rollback_and_with_its_folder() {
     project.must("apply -f . --wait");
     assert_eq!(run("cd /conf; echo *"), "own plugin\n");
     fs::remove_dir_all(project.path("conf")).expect("ours");
+    // The Compose file alone does not show that the folder was deleted.
+    fs::rename(project.path(".git"), project.path("away")).expect("ours");
+    let failure = stopped_rollout(&project, "shop-web");
+    assert!(failure.contains("\"plugin\""), "{failure}");
+    fs::rename(project.path("away"), project.path(".git")).expect("ours");
     project.must("apply -f . --wait");
     assert_eq!(run("cd /conf; echo *"), "own\n");
     project.cluster.end();
