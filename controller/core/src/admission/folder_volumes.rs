@@ -31,11 +31,14 @@ pub(super) fn hidden_files(
 
 /// Keeps `on_conflict` from starting a rollout by itself, because one `apply` sets it for all volumes and the next for none.
 ///
-/// The same holds for what git knows, which a commit changes. A choice for a revision that has not worked yet does count.
+/// The same holds for what git knows, which a commit changes. For a revision that has not worked yet, a choice
+/// does count, and so does a repository that the last `apply` lacked.
 pub(super) fn keep_conflict_choices(model: &Model, spec: &mut AppSpec) {
     let Some(app) = model.app_named(spec).filter(|_| spec.template.main.mounts.has_any_source()) else { return };
     let has_choice = spec.volumes().iter().any(|mount| mount.on_conflict != OnConflict::Stop);
-    if has_choice && app.has_untried_source(app.current.number) {
+    let mut pairs = spec.volumes().iter().zip(app.current.spec.volumes());
+    let has_repository = pairs.any(|(mount, before)| mount.tracked && !before.tracked);
+    if (has_choice || has_repository) && app.has_untried_source(app.current.number) {
         return;
     }
     let mut unchanged = spec.clone();
@@ -57,8 +60,7 @@ fn is_empty(file: &FileMount) -> bool {
 
 /// Removes the empty source of a volume, unless it has to delete the files of an earlier source. It would start a rollout.
 pub(super) fn drop_unneeded_sources(model: &Model, spec: &mut AppSpec) {
-    let before = model.app_named(spec).map(|app| &*app.current.spec).or_else(|| model.removed_service(spec));
-    let before = before.map(|before| &before.template.main.mounts.files);
+    let before = model.spec_before(spec).map(|before| &before.template.main.mounts.files);
     let Mounts { files, volumes, .. } = &mut spec.template.main.mounts;
     for volume in volumes {
         let is_unneeded = |file: &mut FileMount| {

@@ -157,8 +157,7 @@ fn check_not_replaced(model: &Model, spec: &AppSpec, earlier: &VolumeMount) -> R
         return Ok(());
     }
     let key = object_key(&spec.tenant, &mount.name);
-    let before = model.app_named(spec).map(|app| &*app.current.spec).or_else(|| model.removed_service(spec));
-    let mut mounted = before.into_iter().flat_map(AppSpec::volumes);
+    let mut mounted = model.spec_before(spec).into_iter().flat_map(AppSpec::volumes);
     let (which, otherwise) = match mounted.find(|old| old.name == mount.name && old.path != mount.path) {
         // A corrected path: that volume was not prepared for this data.
         Some(old) => (

@@ -11,19 +11,23 @@ use crate::model::volumes::volume_keys;
 use crate::model::{Model, object_key};
 
 /// Follows a refusal whose steps may need a running replica.
-pub(super) const AFTER_REMOVAL: &str = "The service was removed. If a step needs it, first apply its earlier file. \
+const AFTER_REMOVAL: &str = "The service was removed. If a step needs it, first apply its earlier file. \
     If you no longer need that data, delete its volume with `bellows volume rm`";
 
 /// Refuses a new volume that would start without what the app has written to its path in another volume.
 pub(super) fn check(model: &Model, spec: &AppSpec) -> Result<(), Refusal> {
-    let problem = match model.app_named(spec) {
-        Some(app) => hidden_part(model, &app.current.spec, spec),
-        None => {
-            let problem = model.removed_service(spec).and_then(|removed| hidden_part(model, removed, spec));
-            problem.map(|problem| format!("{problem}\n  {AFTER_REMOVAL}"))
-        }
-    };
+    let problem = problem_of_change(model, spec, |before| hidden_part(model, before, spec));
     problem.map_or(Ok(()), |problem| Err(Refusal::Conflict(problem)))
+}
+
+/// Returns what `find` says of the spec that this one replaces, with advice if that service was removed.
+pub(super) fn problem_of_change(
+    model: &Model,
+    spec: &AppSpec,
+    find: impl FnOnce(&AppSpec) -> Option<String>,
+) -> Option<String> {
+    let problem = find(model.spec_before(spec)?)?;
+    Some(if model.app_named(spec).is_some() { problem } else { format!("{problem}\n  {AFTER_REMOVAL}") })
 }
 
 /// Returns whether the app may have written to the volume, or to the folder that it will be created with.

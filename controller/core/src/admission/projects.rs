@@ -7,7 +7,7 @@ use bellows_types::app::mounts::{OnNewImage, VolumeMount, is_within};
 use bellows_types::{AppId, AppSpec, is_same_image};
 
 use super::folder_volumes;
-use super::nested_volumes::AFTER_REMOVAL;
+use super::nested_volumes::problem_of_change;
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::{key_in_command, mounts_volume, volume_keys};
@@ -23,16 +23,16 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
     let by_words: BTreeMap<_, _> = keys.map(|key| (with_single_dashes(key), key)).collect();
     let wanted: BTreeSet<String> = in_projects().flat_map(|spec| volume_keys(spec)).collect();
     in_projects().try_for_each(|spec| {
-        let problem = match view.model.app_named(spec) {
-            Some(app) => folder_volumes::hidden_files(view.model, &app.current.spec, spec, &wanted),
-            None => earlier_name(view, spec, &mentioned).or_else(|| {
-                let pruned = removed.iter().filter_map(|id| view.model.apps.get(id)).map(|app| &app.current.spec);
-                let mut own =
-                    pruned.filter(|old| (&old.tenant, &old.template.project) == (&spec.tenant, &spec.template.project));
-                let of_pruned = own.find_map(|old| folder_volumes::replaced_volume(old, spec));
-                of_pruned.or_else(|| hidden_files_of_removed(view.model, spec, &wanted))
-            }),
+        let of_renamed = || {
+            let pruned = removed.iter().filter_map(|id| view.model.apps.get(id)).map(|app| &app.current.spec);
+            let mut own =
+                pruned.filter(|old| (&old.tenant, &old.template.project) == (&spec.tenant, &spec.template.project));
+            earlier_name(view, spec, &mentioned)
+                .or_else(|| own.find_map(|old| folder_volumes::replaced_volume(old, spec)))
         };
+        let hidden_files = |before: &AppSpec| folder_volumes::hidden_files(view.model, before, spec, &wanted);
+        let problem = view.model.app_named(spec).map_or_else(of_renamed, |_| None);
+        let problem = problem.or_else(|| problem_of_change(view.model, spec, hidden_files));
         let misspelled = || {
             let mut new = volume_keys(spec).filter(|key| !view.model.volumes.contains_key(key));
             new.find_map(|key| {
@@ -44,11 +44,6 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
         let problem = problem.or_else(|| undone_rollback(view, spec, specs));
         problem.or_else(misspelled).map_or(Ok(()), |problem| Err(Refusal::Conflict(problem).of_app(spec, specs.len())))
     })
-}
-
-fn hidden_files_of_removed(model: &Model, spec: &AppSpec, wanted: &BTreeSet<String>) -> Option<String> {
-    let problem = folder_volumes::hidden_files(model, model.removed_service(spec)?, spec, wanted)?;
-    Some(format!("{problem}\n  {AFTER_REMOVAL}"))
 }
 
 /// Finds a rolled-back service into whose mounted build context `spec` would begin to write the files of another build.

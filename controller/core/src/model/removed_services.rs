@@ -16,6 +16,11 @@ impl Model {
         self.removed_services.iter().find(|old| is_same_app(old, spec) && old.template.project == spec.template.project)
     }
 
+    /// Returns what the spec replaces: the app's newest one, or else that of the removed service.
+    pub fn spec_before(&self, spec: &AppSpec) -> Option<&AppSpec> {
+        self.app_named(spec).map(|app| &*app.current.spec).or_else(|| self.removed_service(spec))
+    }
+
     pub(super) fn remember_removed_service(&mut self, spec: &AppSpec) {
         if !self.group.stores_new_data() || spec.run_options().is_some() {
             return;
