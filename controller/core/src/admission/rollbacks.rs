@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellows_types::app::Scale;
-use bellows_types::app::mounts::{FileMount, VolumeMount};
+use bellows_types::app::mounts::{FileMount, OnConflict, VolumeMount};
 use bellows_types::{AppSpec, ImageManifests};
 
 use super::ports::split_taken_routes;
@@ -11,17 +11,13 @@ use super::{AdmissionContext, permissions};
 use crate::context::ClusterView;
 use crate::model::apply::check_replicas;
 use crate::model::command::Refusal;
-use crate::model::volumes::volume_keys;
 use crate::model::{App, Revision, callers, with_tenant_flag};
 
 /// Returns the revision with this number. 0 means the newest other one, and one that has worked if there is any.
 pub(super) fn target(app: &App, number: u32) -> Result<&Revision, Refusal> {
     let mut history = app.history().into_iter();
-    // The revision before a restart or another number of replicas has the same release, because a rollback keeps that number.
-    let restarts = app.current.spec.template.restarts;
-    let as_restored = |spec: &AppSpec| app.with_wanted(spec.clone()).with_template(|one| one.restarts = restarts);
-    let current = as_restored(&app.current.spec);
-    let is_same = |old: &Revision| as_restored(&old.as_applied()) == current;
+    let current = release_of(app, &app.current.spec);
+    let is_same = |old: &Revision| release_of(app, &old.as_applied()) == current;
     let found = match number {
         0 => history.filter(|old| old.spec != app.current.spec).min_by_key(|old| (is_same(old), !old.proven)),
         _ => history.find(|old| old.number.0 == number),
@@ -31,6 +27,14 @@ pub(super) fn target(app: &App, number: u32) -> Result<&Revision, Refusal> {
         Refusal::NotFound(format!(
             "app {name} has no such earlier revision; `bellows history {name}` lists the kept ones"
         ))
+    })
+}
+
+/// Returns the spec without what a rollback does not undo: restarts, the number of replicas, and the order of volumes.
+fn release_of(app: &App, spec: &AppSpec) -> AppSpec {
+    app.with_wanted(spec.clone()).with_template(|template| {
+        template.restarts = 0;
+        template.main.mounts.volumes.sort_by(|one, other| one.name.cmp(&other.name));
     })
 }
 
@@ -48,34 +52,53 @@ pub(super) fn with_same_folder<'a>(
     let runs_once = |other: &App| other.current.spec.job().is_some_and(|job| job.schedule.is_none());
     let follows = |other: &&App| other.id != app.id && other.run.is_none() && (app.runs.waits || !runs_once(other));
     let mut found = BTreeMap::new();
-    for (key, VolumeMount { name, .. }) in volume_keys(current).zip(current.volumes()) {
-        if source_of(&target.spec, name).is_none_or(|earlier| Some(earlier) == source_of(current, name)) {
-            continue;
-        }
-        for other in view.model.volume_users(&key).filter(follows) {
-            let earlier = other.history().into_iter().find(|old| old.at < successor.at);
-            let earlier = earlier.and_then(|old| source_of(&old.spec, name));
-            let Some(present) = source_of(&other.current.spec, name).filter(|one| Some(one) != earlier.as_ref()) else {
-                continue;
+    let differs = |mount: &&VolumeMount| {
+        let earlier = source_of(&target.spec, &mount.name);
+        earlier.is_some() && earlier != source_of(current, &mount.name)
+    };
+    for VolumeMount { name, .. } in target.spec.volumes().iter().filter(differs) {
+        for other in view.model.apps_of(&current.tenant).filter(follows) {
+            let present = &*other.current.spec;
+            let earlier = other.history().into_iter().find(|old| old.at < successor.at).map(|old| &*old.spec);
+            let is_behind = match source_of(present, name) {
+                Some(source) => Some(source) != earlier.and_then(|earlier| source_of(earlier, name)),
+                None => earlier.is_some_and(|earlier| volume_for_copy(present, earlier, name).is_some()),
             };
-            let (_, restored) = found.entry(other.id).or_insert_with(|| (other, Some(*other.current.spec.clone())));
-            *restored = restored.take().and_then(|spec| with_source(spec, &present, &earlier?));
+            if is_behind {
+                let (_, restored) = found.entry(other.id).or_insert_with(|| (other, Some(present.clone())));
+                *restored = restored.take().and_then(|spec| with_source(spec, earlier?, name));
+            }
         }
     }
     found.into_values().collect()
 }
 
+/// Returns the earlier mount of a volume in whose place the app has a copy of the folder, as when its last writer got `:ro`.
+fn volume_for_copy<'a>(present: &AppSpec, earlier: &'a AppSpec, volume: &str) -> Option<&'a VolumeMount> {
+    let mount = earlier.volumes().iter().find(|mount| mount.name == volume)?;
+    let has_copy = present.template.main.mounts.files.iter().any(|file| file.path == mount.path);
+    (has_copy && present.volumes().iter().all(|other| other.path != mount.path && other.name != volume))
+        .then_some(mount)
+}
+
 /// Changes nothing else, because the operator has rolled back another app.
-fn with_source(mut spec: AppSpec, present: &VolumeSource<'_>, earlier: &VolumeSource<'_>) -> Option<AppSpec> {
+fn with_source(mut spec: AppSpec, earlier: &AppSpec, volume: &str) -> Option<AppSpec> {
+    if let Some(mount) = volume_for_copy(&spec, earlier, volume) {
+        spec.add_volume(VolumeMount { on_conflict: OnConflict::Stop, ..mount.clone() }, earlier.volume_size(volume));
+    }
+    let path = match source_of(&spec, volume)? {
+        VolumeSource::Folder(present) => Some(present.path.clone()),
+        VolumeSource::Image(..) => None,
+    };
     let main = &mut spec.template.main;
-    match (present, earlier) {
-        (VolumeSource::Folder(present), VolumeSource::Folder(earlier)) => {
-            let folder = main.mounts.files.iter_mut().find(|file| file.path == present.path)?;
-            *folder = FileMount { path: present.path.clone(), ..(*earlier).clone() };
+    match (path, source_of(earlier, volume)?) {
+        (Some(path), VolumeSource::Folder(earlier)) => {
+            let folder = main.mounts.files.iter_mut().find(|file| file.path == path)?;
+            *folder = FileMount { path, ..earlier.clone() };
         }
-        (VolumeSource::Image(..), VolumeSource::Image(digest, manifests)) => {
-            main.image_digest = (*digest).to_owned();
-            main.image_manifests = (*manifests).clone();
+        (None, VolumeSource::Image(digest, manifests)) => {
+            main.image_digest = digest.to_owned();
+            main.image_manifests = manifests.clone();
         }
         _ => return None,
     }
@@ -84,15 +107,9 @@ fn with_source(mut spec: AppSpec, present: &VolumeSource<'_>, earlier: &VolumeSo
 
 /// Refuses a rollback that would change nothing, because `restored` keeps the volumes that were added after `target`.
 pub(super) fn check_undoes_more_than_volumes(app: &App, target: &Revision, restored: &AppSpec) -> Result<(), Refusal> {
-    let comparable = |spec: &AppSpec| {
-        app.with_wanted(spec.clone()).with_template(|template| {
-            template.restarts = 0;
-            template.main.mounts.volumes.sort_by(|one, other| one.name.cmp(&other.name));
-        })
-    };
     let (current, earlier) = (&app.current.spec, target.as_applied());
     let added = current.volumes().iter().find(|new| earlier.volumes().iter().all(|old| old.name != new.name));
-    let Some(added) = added.filter(|_| comparable(restored) == comparable(current)) else { return Ok(()) };
+    let Some(added) = added.filter(|_| release_of(app, restored) == release_of(app, current)) else { return Ok(()) };
     Err(Refusal::Conflict(format!(
         "app {} has only got volume {} since revision {}, and a rollback keeps that data. To drop the volume, apply a \
          file without it; to return to an earlier release, add `--to` with a number from `bellows history {}`",

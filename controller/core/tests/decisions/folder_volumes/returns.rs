@@ -64,3 +64,22 @@ fn the_sole_writer_of_a_volume_stops_before_a_known_revision_shares_it() {
     }
     assert_eq!(cluster.running(web).len(), 2);
 }
+
+#[test]
+fn a_reader_returns_to_the_volume_with_its_writer() {
+    let service = |name: &str, spec: AppSpec| apply(AppSpec { name: name.to_owned(), ..spec });
+    let shared = |read_only| {
+        with_volume(0o755, OnConflict::Stop).with_template(|template| {
+            template.main.mounts.volumes[0].shared = true;
+            template.main.mounts.volumes[0].read_only = read_only;
+        })
+    };
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, service("web", shared(false)));
+    create_volume(&mut cluster);
+    for (name, spec) in [("proxy", shared(true)), ("web", with_copy(0o700)), ("proxy", with_copy(0o700))] {
+        change(&mut cluster, service(name, spec));
+    }
+    change(&mut cluster, revise(Some(0)));
+    assert_eq!(current(&cluster, "proxy").template.main.mounts, shared(true).template.main.mounts);
+}
