@@ -108,7 +108,11 @@ pub async fn run(command: ProjectCommand, globals: &Globals) -> Result<(), Failu
         }
         ProjectCommand::Start { project, waiting } => {
             let mut project = DeployedProject::with_apps(project, globals).await?;
-            project.change_all(AppChange::Start, &waiting).await?;
+            let at_zero = project.change_all(AppChange::Start, &waiting).await?;
+            project.apps.retain(|app| !at_zero.contains(&app.name));
+            for name in at_zero.iter().filter(|_| !globals.json()) {
+                output::message!("note: {name} stays at 0 replicas; `bellows scale {name} 1` starts it");
+            }
             let runs_once = |app: &&AppSpec| matches!(&app.kind, Some(Kind::Job(job)) if job.schedule.is_none());
             for job in project.apps.iter().filter(runs_once).filter(|_| !globals.json()) {
                 output::message!(
@@ -162,16 +166,21 @@ impl<'g> DeployedProject<'g> {
     }
 
     /// An app is stopped only when those that depend on it have stopped, because they may still save their work there.
-    /// At a start, the controller lets them wait for each other.
-    async fn change_all(&mut self, change: AppChange, waiting: &WaitFlags) -> Result<(), Failure> {
+    /// At a start, the controller lets them wait for each other. Returns the services that a start leaves at 0 replicas.
+    async fn change_all(&mut self, change: AppChange, waiting: &WaitFlags) -> Result<Vec<String>, Failure> {
         let mut groups = dependents_first(&self.apps);
         if change == AppChange::Start {
             groups.reverse();
         }
-        let mut targets = Vec::new();
+        let (mut targets, mut at_zero) = (Vec::new(), Vec::new());
         for group in groups {
             let requests = group.into_iter().map(|app| send(self.connection.clone(), app, change));
-            targets.extend(stream::iter(requests).buffered(MAX_PARALLEL_REQUESTS).try_collect::<Vec<_>>().await?);
+            for (target, replicas) in
+                stream::iter(requests).buffered(MAX_PARALLEL_REQUESTS).try_collect::<Vec<_>>().await?
+            {
+                at_zero.extend((replicas == Some(0)).then(|| target.app.to_owned()));
+                targets.push(target);
+            }
             if change != AppChange::Start {
                 let stopping = std::mem::take(&mut targets);
                 let stopped =
@@ -184,7 +193,7 @@ impl<'g> DeployedProject<'g> {
         if waiting.wait && !targets.is_empty() {
             waiting::until_all_settled(&mut self.connection, &targets, waiting, self.globals, self.started).await?;
         }
-        Ok(())
+        Ok(at_zero)
     }
 
     fn names(&self) -> Vec<&str> {
@@ -192,7 +201,8 @@ impl<'g> DeployedProject<'g> {
     }
 
     fn report(&self, done: &str) -> Result<(), Failure> {
-        let text = format!("project {} {done}: {}", self.name, self.names().join(", "));
+        let names = if self.apps.is_empty() { "no app".to_owned() } else { self.names().join(", ") };
+        let text = format!("project {} {done}: {names}", self.name);
         output::result(self.globals, &json!({ "project": self.name, "apps": self.names() }), &text)
     }
 
@@ -253,11 +263,16 @@ impl<'g> DeployedProject<'g> {
     }
 }
 
-async fn send(mut connection: Connection, spec: &AppSpec, change: AppChange) -> Result<WaitTarget<'_>, Failure> {
+/// Also returns the fixed number of replicas of a service that is started.
+async fn send(
+    mut connection: Connection,
+    spec: &AppSpec,
+    change: AppChange,
+) -> Result<(WaitTarget<'_>, Option<u32>), Failure> {
     let tenant = spec.tenant.clone();
     let app = spec.name.clone();
     let idempotency_key = idempotency_key();
-    let AppChanged { id, generation, .. } = if change == AppChange::Remove {
+    let AppChanged { id, generation, replicas, .. } = if change == AppChange::Remove {
         let request = RemoveAppRequest { tenant, app, idempotency_key, expected_generation: None };
         connection.call(async |client| client.remove_app(request.clone()).await).await?
     } else {
@@ -266,7 +281,10 @@ async fn send(mut connection: Connection, spec: &AppSpec, change: AppChange) -> 
         connection.call(async |client| client.scale(request.clone()).await).await?
     };
     let removed_id = (change == AppChange::Remove).then_some(id);
-    Ok(WaitTarget { tenant: &spec.tenant, app: &spec.name, generation, removed_id, ..WaitTarget::default() })
+    Ok((
+        WaitTarget { tenant: &spec.tenant, app: &spec.name, generation, removed_id, ..WaitTarget::default() },
+        replicas,
+    ))
 }
 
 /// Returns groups of apps. No app depends on one of its own group, or of an earlier one. The controller allows no cycles.

@@ -1,14 +1,15 @@
 //! Requests that set a number of replicas or the value of a metric, and those about rebalancing.
 
+use bellows_core::Core;
 use bellows_core::input::Request;
 use bellows_core::model::command::{MetricUpdate, OverrideRequest};
 use bellows_core::view::moves::MoveRow;
 use bellows_proto::operator::{
     AppChanged, RebalanceRequest, RebalanceResponse, ReplicaMove, ScaleRequest, SetMetricRequest,
 };
-use bellows_types::app::MetricValue;
+use bellows_types::app::{MetricValue, Scale};
 use bellows_types::wire::InvalidField;
-use bellows_types::{Generation, Millis};
+use bellows_types::{AppId, Generation, Millis};
 use tonic::Status;
 
 use super::releases::app_changed;
@@ -51,8 +52,17 @@ pub(crate) fn metric_request(by: &ApiCall, message: SetMetricRequest) -> Result<
 impl Services {
     pub(crate) async fn scale(&self, by: &ApiCall, message: ScaleRequest) -> Result<AppChanged, Status> {
         let key = message.idempotency_key.clone();
+        let starts = message.stopped == Some(false);
         let request = scale_request(by, message)?;
-        app_changed(self.request(by, &key, request).await?)
+        let changed = app_changed(self.request(by, &key, request).await?)?;
+        if !starts {
+            return Ok(changed);
+        }
+        let replicas = move |core: &Core| {
+            let service = core.model().apps.get(&AppId(changed.id)).filter(|app| app.current.spec.job().is_none())?;
+            matches!(service.current.spec.scale, Scale::Fixed { .. }).then_some(service.wanted)
+        };
+        Ok(AppChanged { replicas: self.driver.read(replicas).await?, ..changed })
     }
 
     pub(crate) async fn rebalance(&self, by: &ApiCall, request: RebalanceRequest) -> Result<RebalanceResponse, Status> {

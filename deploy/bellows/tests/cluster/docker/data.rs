@@ -92,7 +92,11 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
 
     cli.json(&["project", "stop", "shop"]);
     cli.json(&["wait", "shop-web"]);
-    cli.json(&["project", "start", "shop"]);
+    assert_eq!(cli.json(&["project", "start", "shop"])["apps"][0], "shop-web");
+    is_kept();
+    cli.json(&["scale", "shop-web", "0", "--wait"]);
+    assert_ne!(cli.json(&["project", "start", "shop"])["apps"][0], "shop-web");
+    cli.json(&["scale", "shop-web", "1"]);
     is_kept();
     cli.json(&["restart", "shop-web", "--wait"]);
     is_kept();
