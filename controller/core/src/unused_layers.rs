@@ -1,7 +1,7 @@
 //! Decides what becomes of a stored layer that no replica uses: it is deleted, its service returns to it, or it is an orphan.
 //!
 //! A file is deleted only after a removal of the service, after a change for which Docker creates a new container, or
-//! when a later state of that file is in use.
+//! when a later state of that file is in use. No change deletes the file of a stand-in: its author has not chosen to leave it.
 
 use bellows_types::volume::{HeldLayer, StoredLayer};
 use bellows_types::{AppId, AppSpec, NodeId, Reason, ReplicaId};
@@ -27,6 +27,10 @@ pub fn is_unneeded(view: &ClusterView<'_>, file: HeldLayer, node: NodeId) -> boo
         return others.any(|other| other.is_same_file(&file) && other.last > file.last && works(other));
     }
 
+    if has_stood_in(app, file) {
+        return false;
+    }
+
     // A policy or a second replica ends Docker's rules, but Docker would have kept the container.
     let has_new_container = app.active_specs().all(|spec| spec.layer_spec().is_some());
     // After a restore, it may belong to a revision that the backup lacks.
@@ -42,18 +46,41 @@ pub struct LayerReturn {
     pub attempt: (HeldLayer, SessionId),
 }
 
-pub fn due_return(view: &ClusterView<'_>, app: AppId) -> Option<LayerReturn> {
-    let spec = &view.model.apps.get(&app).filter(|_| view.wanted(app) == 1)?.serving().spec;
-    let (own, home) = first_file(view, layer_of(view, app, spec)?, |node| !view.is_gone(node))?;
-    let attempt = (own, view.state.node(home)?.live_session()?.id);
-    let [replica] = users_of_layer(view, app, spec).collect::<Vec<_>>()[..] else { return None };
-    let is_its_file = |(file, node): &(HeldLayer, NodeId)| (file.last, *node) == (replica.id, replica.node);
-    let (used, _) = view.state.volumes.files_of_layer(own.layer).find(is_its_file)?;
+/// An adopted file has become the service's own.
+fn has_stood_in(app: &App, file: HeldLayer) -> bool {
+    file.rank == 0 && app.runs.stand_ins.contains(&file.first)
+}
 
-    let is_due = !used.is_same_file(&own)
-        && replica.stays()
+/// Returns the only replica of a service with its file, and the service's own file with its node, if the two differ.
+fn stand_in<'a>(
+    view: &'a ClusterView<'_>,
+    app: &'a App,
+    is_included: impl Fn(NodeId) -> bool,
+) -> Option<(&'a Replica, HeldLayer, (HeldLayer, NodeId))> {
+    let spec = &app.serving().spec;
+    let layer = layer_of(view, app.id, spec).filter(|_| view.wanted(app.id) == 1)?;
+    let (own, home) = first_file(view, layer, is_included)?;
+    let [replica] = users_of_layer(view, app.id, spec).collect::<Vec<_>>()[..] else { return None };
+    let is_its_file = |(file, node): &(HeldLayer, NodeId)| (file.last, *node) == (replica.id, replica.node);
+    let (used, _) = view.state.volumes.files_of_layer(layer).find(is_its_file)?;
+    (!used.is_same_file(&own)).then_some((replica, used, (own, home)))
+}
+
+/// Returns the file of a stand-in that the log lacks. Once the service's own file is deleted, no report would tell.
+pub fn unrecorded_stand_in(view: &ClusterView<'_>, app: AppId) -> Option<HeldLayer> {
+    let app = view.model.apps.get(&app).filter(|_| view.model.group.stores_new_data())?;
+    let (_, used, (own, home)) = stand_in(view, app, |_| true)?;
+    let is_left_by_adoption = own.rank > 0 && !view.is_gone(home);
+    (!is_left_by_adoption && !app.runs.stand_ins.contains(&used.first)).then_some(used)
+}
+
+pub fn due_return(view: &ClusterView<'_>, app: AppId) -> Option<LayerReturn> {
+    let declared = view.model.apps.get(&app)?;
+    let (replica, _, (own, home)) = stand_in(view, declared, |node| !view.is_gone(node))?;
+    let attempt = (own, view.state.node(home)?.live_session()?.id);
+    let is_due = replica.stays()
         && view.state.apps.get(&app)?.returned_to != Some(attempt)
-        && view.model.nodes.keys().any(|node| is_usable(view, *node, spec));
+        && view.model.nodes.keys().any(|node| is_usable(view, *node, &declared.serving().spec));
     is_due.then_some(LayerReturn { stand_in: replica.id, home, attempt })
 }
 
@@ -69,6 +96,18 @@ pub fn stand_in_notice(view: &ClusterView<'_>, app: &App) -> Option<Reason> {
         );
         Reason::new("stand_in", text)
     })
+}
+
+/// Says that a service has returned to its own files, and so lacks what a stand-in has written.
+pub fn return_notice(view: &ClusterView<'_>, app: &App) -> Option<Reason> {
+    let layer = app.runs.stand_ins.first().and_then(|_| layer_of(view, app.id, &app.serving().spec))?;
+    let mut files = view.state.volumes.files_of_layer(layer);
+    let (_, node) = files.find(|(file, _)| has_stood_in(app, *file) && !is_own_file(view, layer, *file))?;
+    let text = format!(
+        "it lacks what it has written outside volumes while it ran on {}; `bellows orphan ls` has those files",
+        view.node_name(node)
+    );
+    Some(Reason::new("stood_in", text))
 }
 
 /// Lists a file that is kept although no service is going to use it.
@@ -103,6 +142,7 @@ pub fn orphans<'a>(view: &ClusterView<'a>, node: NodeId, file: HeldLayer) -> Vec
     };
     let remark = match as_used_by(app) {
         Some(layer) if is_own_file(view, layer, file) => return Vec::new(),
+        Some(_) if has_stood_in(app, file) => "the service has returned to other files",
         Some(_) => "it is kept until the service is changed or removed",
         None => "the service returns to it with the file that it had then",
     };

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use bellows_core::model::runs::{AppRuns, RunChange, RunPlacement, RunRecord, RunResult, RunStart, RunStep};
 use bellows_proto::log as wire;
-use bellows_types::wire::{InvalidField, convert_each, convert_required, required};
+use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_required, required};
 use bellows_types::{AppId, NodeId, RevisionNumber, Timestamp};
 use wire::run_change::Step;
 
@@ -32,6 +32,7 @@ pub(super) fn run_change_to_log(RunChange { subject, step }: &RunChange) -> wire
         RunStep::DataOpened(revision) => Step::DataOpened(revision.0),
         RunStep::ServiceExited(ended) => Step::ServiceExited(terminated_to_log(ended)),
         RunStep::SetStopped(is_stopped) => Step::SetStopped(*is_stopped),
+        RunStep::StandsIn(first) => Step::StandsIn((*first).into()),
     };
     wire::RunChange { subject: subject.0, step: Some(step) }
 }
@@ -54,6 +55,7 @@ pub(super) fn run_change_from_log(change: wire::RunChange) -> Result<Box<RunChan
         Step::DataOpened(revision) => RunStep::DataOpened(RevisionNumber(revision)),
         Step::ServiceExited(ended) => RunStep::ServiceExited(terminated_from_log(ended)?),
         Step::SetStopped(is_stopped) => RunStep::SetStopped(is_stopped),
+        Step::StandsIn(first) => RunStep::StandsIn(convert_required("stands_in", Some(first))?),
     };
     Ok(Box::new(RunChange { subject: AppId(change.subject), step }))
 }
@@ -72,6 +74,7 @@ pub(super) fn runs_to_log(runs: &AppRuns) -> Option<wire::AppRuns> {
         stopped: runs.is_stopped,
         last_exit: runs.last_exit.as_deref().map(terminated_to_log),
         exited: runs.has_exited,
+        stand_ins: runs.stand_ins.iter().copied().map(Into::into).collect(),
         skipped_since_unix_ms: runs.skipped.as_ref().map(|(since, _)| since.0),
         skip_cause: runs.skipped.as_ref().map(|(_, cause)| cause.clone()).unwrap_or_default(),
         succeeded_unix_ms: runs.succeeded_at.map(|at| at.0),
@@ -94,6 +97,7 @@ pub(super) fn runs_from_log(runs: wire::AppRuns) -> Result<AppRuns> {
         is_stopped: runs.stopped,
         last_exit: runs.last_exit.map(terminated_from_log).transpose()?.map(Box::new),
         has_exited: runs.exited,
+        stand_ins: convert_all("stand_ins", runs.stand_ins)?,
     })
 }
 

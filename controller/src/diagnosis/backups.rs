@@ -10,7 +10,7 @@ const MAX_AGE: Millis = Millis(36 * 3_600_000);
 const MAX_NAMED: usize = 5;
 const BACK_UP: &str = "run `bellows backup --all FOLDER`, and check `systemctl status bellows-backup.timer`";
 
-pub(crate) fn warnings(core: &Core) -> Vec<ClusterProblem> {
+pub(super) fn warnings(core: &Core) -> Vec<ClusterProblem> {
     let causes = [("of the cluster", old_backup(core.model(), core.now())), ("of volumes", unsaved(core.model()))];
     let warning = |(name, cause): (&str, Option<String>)| {
         let next_step = BACK_UP.to_owned();

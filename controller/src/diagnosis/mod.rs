@@ -1,6 +1,6 @@
 //! Finds what needs attention, from the core's state and the agents' statistics.
 
-pub(crate) mod backups;
+mod backups;
 pub(crate) mod egress;
 pub(crate) mod last_log_line;
 pub(crate) mod links;

@@ -159,15 +159,32 @@ fn of_node(
 fn of_data(core: &Core) -> Vec<ClusterProblem> {
     let unused = core.view().volumes().into_iter().filter(|volume| volume.apps.is_empty());
     let volumes = unused.filter_map(|volume| Some(problem("volume", &volume.key, cause_and_remedy(&volume.problem?))));
+    volumes.chain(of_orphans(core, |orphan| !is_left_by_service(orphan))).collect()
+}
+
+/// These do no harm while they stay, but a service may miss their files.
+pub(crate) fn warnings(core: &Core) -> Vec<ClusterProblem> {
+    [super::backups::warnings(core), of_orphans(core, is_left_by_service)].concat()
+}
+
+fn is_left_by_service(orphan: &Orphan<'_>) -> bool {
+    matches!(orphan.subject, OrphanSubject::Layer { .. }) && orphan.kind == OrphanKind::Replaced
+}
+
+/// Leaves out those that expire.
+fn of_orphans(core: &Core, is_included: impl Fn(&Orphan<'_>) -> bool) -> Vec<ClusterProblem> {
     let orphans = core.view().cluster().map(|cluster| cluster.orphans()).unwrap_or_default();
-    let stays = |orphan: &Orphan<'_>| match orphan.subject {
-        OrphanSubject::Layer { .. } => orphan.kind != OrphanKind::Replaced,
-        _ => orphan.expires.is_none(),
+    let undecided = orphans.into_iter().filter(|orphan| orphan.expires.is_none() && is_included(orphan));
+    let describe = |Orphan { id, description, subject, .. }| {
+        let next_step = match subject {
+            OrphanSubject::Layer { used_as: None, .. } => {
+                format!("if you no longer need it, run `bellows orphan rm {id}`")
+            }
+            _ => format!("run `bellows orphan adopt {id}` or `bellows orphan rm {id}`"),
+        };
+        problem("orphan", &id, (description, next_step))
     };
-    let undecided = orphans.into_iter().filter(stays).map(|Orphan { id, description, .. }| {
-        problem("orphan", &id, (description, format!("run `bellows orphan adopt {id}` or `bellows orphan rm {id}`")))
-    });
-    volumes.chain(undecided).collect()
+    undecided.map(describe).collect()
 }
 
 fn cause_and_remedy(text: &str) -> (String, String) {

@@ -17,6 +17,8 @@ use super::{App, Model, Revision, TerminatedReplica};
 pub const MAX_ACTIVE_RUNS: usize = 32;
 /// For each app.
 pub const MAX_ENDED_RUNS: usize = 50;
+/// For each app.
+pub const MAX_STAND_INS: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunRecord {
@@ -111,6 +113,9 @@ pub struct AppRuns {
     /// The service has no replica because of `last_exit`, until it is started or gets another program.
     #[serde(default)]
     pub has_exited: bool,
+    /// The first replicas of the stored layers that have stood in for the service's own, oldest first.
+    #[serde(default)]
+    pub stand_ins: Vec<ReplicaId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +145,8 @@ pub enum RunStep {
     ServiceExited(TerminatedReplica),
     /// An operator stops the app, or starts it again.
     SetStopped(bool),
+    /// The stored layer that was created for this replica stands in for the service's own.
+    StandsIn(ReplicaId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use bellows_types::order::OrderAction;
 use bellows_types::{AppId, Millis, Reason};
 
-use super::{layer_moves, replacements};
+use super::{layer_moves, replacements, runs};
 use crate::context::{ClusterView, LeaderContext};
+use crate::model::runs::RunStep;
 use crate::model::{App, Revision};
 use crate::placement::layers::{has_layer, node_with_files};
 use crate::state::replica::Replica;
 use crate::task::Task;
-use crate::unused_layers::{LayerReturn, due_return, is_unneeded};
+use crate::unused_layers::{LayerReturn, due_return, is_unneeded, unrecorded_stand_in};
 
 /// A deletion that has failed is repeated after this time.
 const SWEEP_INTERVAL: Millis = Millis(5_000);
@@ -47,6 +48,9 @@ pub fn sweep(ctx: &mut LeaderContext<'_>) {
     for (layer, node) in reachable {
         let view = ctx.view();
         if view.state.replicas.get(layer.last).is_some_and(|user| user.node == node) {
+            if unrecorded_stand_in(&view, layer.layer.app) == Some(layer) {
+                runs::propose(ctx, layer.layer.app, RunStep::StandsIn(layer.first));
+            }
             continue;
         }
         if is_unneeded(&view, layer, node) {

@@ -18,7 +18,7 @@ use super::write::{executions, freeze, releases, scaling, secrets, token};
 use crate::api::TokenUse;
 use crate::api::gate::FORWARDED_HEADER;
 use crate::auth::ApiCall;
-use crate::diagnosis::{backups, problems};
+use crate::diagnosis::problems;
 use crate::driver::Query;
 use crate::services::Services;
 use crate::status::{ResponseStream, unexpected};
@@ -482,7 +482,7 @@ impl Operator for OperatorService {
         let (by, _) = ApiCall::split(request)?;
         let problems = problems::list(&self.0, by.listed_apps(String::new())?).await?;
         let is_cluster_wide = by.account.tenant().is_none();
-        let warnings = if is_cluster_wide { self.0.driver.read(backups::warnings).await? } else { Vec::new() };
+        let warnings = if is_cluster_wide { self.0.driver.read(problems::warnings).await? } else { Vec::new() };
         Ok(Response::new(proto::ListProblemsResponse { problems, warnings, clock_unix_ms: self.0.clock.now().0 }))
     }
 }

@@ -97,6 +97,7 @@ pub(super) fn change() -> impl Strategy<Value = Change> {
         Just(RunStep::Stopped),
         any::<bool>().prop_map(RunStep::SetStopped),
         gone().prop_map(RunStep::ServiceExited),
+        gone().prop_map(|ended| RunStep::StandsIn(ended.id)),
         (time(), text()).prop_map(|(scheduled, cause)| RunStep::Skip { scheduled, cause }),
         any::<u32>().prop_map(|number| RunStep::DependenciesMet(RevisionNumber(number))),
         any::<u32>().prop_map(|number| RunStep::DataOpened(RevisionNumber(number))),
@@ -143,6 +144,7 @@ fn runs() -> impl Strategy<Value = AppRuns> {
                 is_stopped: false,
                 last_exit: None,
                 has_exited: false,
+                stand_ins: Vec::new(),
                 succeeded_at: waits.then_some(scheduled_until),
                 skipped: (!waits).then(|| (scheduled_until, "late".to_owned())),
             }
@@ -174,6 +176,7 @@ proptest! {
 
     #[test]
     fn a_stopped_or_exited_app_is_restored(mut app in app().boxed(), exit in of(gone())) {
+        app.runs.stand_ins.extend(exit.as_ref().map(|ended| ended.id));
         app.runs = AppRuns { is_stopped: exit.is_none(), has_exited: exit.is_some(), last_exit: exit.map(Box::new), ..app.runs };
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);

@@ -175,6 +175,29 @@ fn a_service_returns_to_its_files_with_their_node_and_those_of_its_stand_in_are_
 }
 
 #[test]
+fn no_change_deletes_the_files_of_a_stand_in() {
+    let (mut cluster, home) = cluster();
+    cluster.agents.get_mut(&home).expect("it joined").silent = true;
+    cluster.run(A_WHILE);
+    let (&other, agent) = cluster.agents.iter().find(|(node, _)| **node != home).expect("two have joined");
+    let stand_in = *agent.replicas.keys().next().expect("it was replaced");
+    let layer = cluster.agents[&home].facts.volumes.layers[0].layer;
+    report(&mut cluster, other, HeldLayer::new(layer, stand_in));
+    cluster.run(A_WHILE);
+    cluster.wake(home);
+    cluster.run(A_WHILE);
+    assert_eq!(report_claim(&mut cluster), home);
+    let warning = cluster.core.view().app(layer.app).and_then(|row| row.warning);
+    assert_eq!(warning.map(|why| why.code.to_string()).as_deref(), Some("stood_in"));
+
+    cluster.elect_leader();
+    deploy(&mut cluster, apply(service().with_image("next")));
+    assert!(is_deleted(&cluster));
+    assert!(cluster.tasks.values().all(|task| matches!(task, Task::DeleteLayer { node, .. } if *node == home)));
+    assert!(matches!(&orphans(&cluster)[..], [id] if id.ends_with(&stand_in.to_string())), "{:?}", orphans(&cluster));
+}
+
+#[test]
 fn a_replica_is_replaced_only_once_for_files_that_its_agent_does_not_hand_over() {
     let (mut cluster, home) = cluster();
     let layer = cluster.agents[&home].facts.volumes.layers[0].layer;
