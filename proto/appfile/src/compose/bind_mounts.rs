@@ -1,6 +1,5 @@
 //! Decides what a bind mount becomes. The project's folder is not on the nodes, so it cannot be mounted.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -11,7 +10,6 @@ use bellows_types::shell::shell_word;
 use super::dockerfile::{context_folder, is_copied_to};
 use super::draft::{AppDraft, overlapping, paths_within};
 use super::ignore_files::{self, GitState};
-use super::mounts::container_path;
 use super::tree::{ComposeResult, Tree};
 use super::values::{boolean, is_set};
 use crate::collections::MAX_ITEMS;
@@ -136,18 +134,28 @@ fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
 
 /// Under Docker, a web server cannot serve such a file. In a volume it belongs to the service's user.
 fn refuse_files_of_root(draft: &AppDraft<'_>, mount: &Tree, source: &Path) -> ComposeResult {
-    let is_private =
-        |found: &walkdir::DirEntry| found.metadata().is_ok_and(|own| own.uid() == 0 && own.mode() & 0o044 == 0);
-    // The folder is read again, with messages, when it is copied.
-    let first = walkdir::WalkDir::new(source).into_iter().flatten().find(is_private);
-    // Only a service that runs as root can use a folder that is private as a whole.
-    let Some(file) = first.filter(|found| found.depth() > 0) else { return Ok(()) };
-    let file = Path::new(".").join(draft.project.shown(file.path())).display().to_string();
+    let Some(file) = file_of_root(source) else { return Ok(()) };
+    let file = Path::new(".").join(draft.project.shown(&file)).display().to_string();
     mount.refuse(format!(
         "only root can read {file}, but in the volume it would belong to the service's user. Move it out of the folder, \
          add `:ro` to this mount, or run `chmod g+r {}` if the service may read it",
         shell_word(&file)
     ))
+}
+
+fn file_of_root(source: &Path) -> Option<PathBuf> {
+    let is_private =
+        |found: &walkdir::DirEntry| found.metadata().is_ok_and(|own| own.uid() == 0 && own.mode() & 0o044 == 0);
+    // The folder is read again, with messages, when it is copied.
+    let first = walkdir::WalkDir::new(source).into_iter().flatten().find(is_private);
+    // Only a service that runs as root can use a folder that is private as a whole.
+    first.filter(|found| found.depth() > 0).map(walkdir::DirEntry::into_path)
+}
+
+/// Returns whether a writable mount of the folder at `target` may be refused because of the files that it has.
+pub fn has_guarded_files(source: &Path, target: &str) -> bool {
+    !is_missing_or_empty(source)
+        && (is_for_database(source, target) || has_database(source) || file_of_root(source).is_some())
 }
 
 fn refuse_built_database(draft: &AppDraft<'_>, mount: &Tree, context: &Path) -> ComposeResult {
@@ -196,7 +204,7 @@ fn is_kept_in_volume(draft: &AppDraft<'_>, source: &Path, key: &str) -> bool {
         && draft.app.items_at("volumes").iter().all(|volume| volume.scalar_at("name") != Some(&name))
 }
 
-fn is_single(service: &Tree) -> bool {
+pub fn is_single(service: &Tree) -> bool {
     let counts = ["scale", "deploy.replicas", "x-bellows.replicas"].map(|key| service.scalar_at(key));
     counts.into_iter().all(|count| matches!(count, None | Some("0" | "1"))) && !service.has("x-bellows.policy")
 }
@@ -233,64 +241,7 @@ fn fill_advice(draft: &AppDraft<'_>, source: &Path, key: &str) -> String {
     )
 }
 
-/// Returns a folder within or around `source` that is a volume of another service only.
-pub fn foreign_volume_beside(draft: &AppDraft<'_>, source: &Path) -> Option<PathBuf> {
-    let written = &draft.project.written_sources;
-    let within = paths_within(&draft.project.bind_sources, source)
-        .filter(|folder| is_missing_or_empty(folder) || (written.contains(*folder) && folder.is_dir()));
-    // A service that mounts this folder too writes into the volume of this folder.
-    let is_only_here = || {
-        let services = draft.project.model.fields_at("services").iter().map(|(_, service)| service);
-        let mut around = services.filter(|other| written_sources(other).any(|outer| source.starts_with(outer)));
-        around.any(|other| bind_sources(other).all(|own| own != source))
-    };
-    let around = source.ancestors().skip(1).filter_map(|outer| written.get(outer));
-    let around = around.filter(|_| !source.is_file() && is_only_here());
-    within
-        .chain(around)
-        .find(|folder| *folder != source && bind_sources(draft.service).all(|own| own != **folder))
-        .cloned()
-}
-
-/// Lets a service write to the folders that others read within its own writable one, by mounting them there too.
-///
-/// That would give each folder of configuration files a volume, so it needs a sign that the writes are expected: the
-/// folder is empty and all its mounts are read-only, or the other service has it at the same path.
-pub fn add_implied_mounts(model: &mut Tree) {
-    let all = model.fields_at("services").iter().flat_map(|(_, service)| binds(service));
-    let mut by_source = BTreeMap::<PathBuf, Vec<Tree>>::new();
-    all.for_each(|(source, mount)| by_source.entry(source).or_default().push(mount.clone()));
-    let project = model.file.folder.clone();
-    by_source.retain(|source, _| source.starts_with(&project) && !source.is_file());
-    let target_of = |mount: &Tree| mount.scalar_at("target").map(|path| PathBuf::from(container_path(path)));
-
-    for service in model.children_at("services") {
-        let mut own: BTreeMap<PathBuf, Tree> = binds(service).map(|(source, mount)| (source, mount.clone())).collect();
-        let mut taken: BTreeSet<PathBuf> = service.items_at("volumes").iter().filter_map(target_of).collect();
-        for outer in written_sources(service).collect::<BTreeSet<_>>().into_iter().rev() {
-            for (inner, mounts) in by_source.range(outer.clone()..).take_while(|(inner, _)| inner.starts_with(&outer)) {
-                let within = inner.strip_prefix(&outer).unwrap_or(inner);
-                let Some(target) = target_of(&own[&outer]).map(|folder| folder.join(within)) else { continue };
-                let is_only_read = mounts.iter().all(|mount| matches!(is_set(mount, "read_only"), Ok(true)));
-                let has_same_path = mounts.iter().any(|mount| target_of(mount).as_ref() == Some(&target));
-                let is_expected = match is_missing_or_empty(inner) {
-                    true => is_only_read || has_same_path,
-                    // A writable mount of such a folder would be refused.
-                    false => has_same_path && !is_data(inner, &target.to_string_lossy()) && !has_database(inner),
-                };
-                if is_expected && !own.contains_key(inner) && taken.insert(target.clone()) {
-                    let mut mount = mounts[0].clone();
-                    mount.remove("read_only");
-                    mount.insert("target", mount.holding(target.display().to_string()));
-                    own.insert(inner.clone(), mount.clone());
-                    service.push("volumes", mount);
-                }
-            }
-        }
-    }
-}
-
-fn binds(service: &Tree) -> impl Iterator<Item = (PathBuf, &Tree)> {
+pub fn binds(service: &Tree) -> impl Iterator<Item = (PathBuf, &Tree)> {
     let binds = service.items_at("volumes").iter().filter(|mount| mount.scalar_at("type") == Some("bind"));
     binds.filter_map(|mount| Some((mount.get("source")?.path().ok()?, mount)))
 }

@@ -30,6 +30,7 @@ mod like_docker;
 mod load;
 mod merge;
 mod mounts;
+mod nested_folders;
 mod network;
 mod process;
 mod project;
@@ -84,7 +85,7 @@ fn translate_in_steps(
 ) -> Option<ComposeProject> {
     let loaded = load::load(files, options, findings);
     let mut model = findings.record(loaded).filter(|_| findings.problems.is_empty())?;
-    bind_mounts::add_implied_mounts(&mut model);
+    nested_folders::add_implied_mounts(&mut model);
     let project = ProjectModel::new(&model, options, findings);
     let project = findings.record(project)?;
     let mut objects = ProjectObjects::default();

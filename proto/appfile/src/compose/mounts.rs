@@ -117,14 +117,8 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
     let is_writable = !is_set(mount, "read_only")?;
     let translation = bind_mounts::classify(draft, mount, &source, path)?;
     if !matches!(translation, BindTranslation::NodeFolder)
-        && let Some(other) = bind_mounts::foreign_volume_beside(draft, &source)
+        && let Some((other, text)) = super::nested_folders::unseen_writes(draft, mount, &source)
     {
-        let text = match other.starts_with(&source) {
-            true => "lacks what other services write there; mount that folder here too",
-            false => {
-                "lacks what other services write through that folder around it; if it needs that, mount that folder instead"
-            }
-        };
         draft.findings.note_with(Consequence::Data, mount, &draft.project.shown(&other), text);
     }
     let mut note = |detail: &str, text: &str| draft.findings.note_with(Consequence::Data, mount, detail, text);

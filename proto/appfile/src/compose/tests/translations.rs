@@ -82,6 +82,32 @@ fn mounts_keep_data_or_say_that_they_do_not() {
 }
 
 #[test]
+fn services_with_folders_within_each_other_share_the_inner_one() {
+    let with = |own: &str, other: &str| format!("volumes: ['{own}']\n  other: {{image: other, volumes: ['{other}']}}");
+    check(
+        true,
+        &[
+            (&with("./big:/app", "./big/src:/srv:ro"), &["path: /app/src", "!lacks what"]),
+            (&with("./big:/app", "./big/out:/out"), &["path: /app/out", "!lacks what"]),
+            (&with("./big:/backup:ro", "./big/pg:/var/lib/pg"), &["path: /backup/pg", "!lacks what"]),
+            (&with(".:/backup:ro", "./redis:/data"), &["path: /backup/redis", "!lacks what"]),
+            (&with("./big:/app:ro", "./big/src:/srv:ro"), &["!\nvolumes", "!lacks what"]),
+            (&with("./big:/app", "./big/src/a.js:/a.js:ro"), &["mount that folder instead"]),
+        ],
+    );
+    let built = |other: &str| format!("build: app\n    {}", with("./app:/app", other));
+    check(
+        true,
+        &[
+            (&built("./app/media:/srv/media"), &["path: /app/media"]),
+            (&built("./app/reports:/srv:ro"), &["path: /app/reports"]),
+            (&built("./app/redis:/data"), &["!path: /app/redis", "mount that folder here too"]),
+            (&built("./app/nginx:/etc/nginx:ro"), &["!path: /app/nginx"]),
+        ],
+    );
+}
+
+#[test]
 fn one_line_makes_a_service_elastic() {
     let with = |lines: &str| format!("x-bellows: {{policy: {{max: $MAX}}}}\n{lines}");
     check(
@@ -175,7 +201,7 @@ fn a_mount_is_left_out_only_if_the_image_has_its_files() {
             ("build: big\n    volumes: ['./big/models:/app/models']", &["from: big/models", "shop--dir-big-models"]),
             ("volumes: ['./big/src:/site']\n    scale: 2", &["from: big/src", "is read-only"]),
             (
-                "volumes: ['./conf:/site:ro']\n  b: {image: b, volumes: ['./conf/up:/up']}",
+                "volumes: ['./conf:/site:ro']\n    scale: 2\n  b: {image: b, volumes: ['./conf/up:/up']}",
                 &["mount that folder here too"],
             ),
             (
@@ -190,8 +216,6 @@ fn a_mount_is_left_out_only_if_the_image_has_its_files() {
                 "volumes: ['./conf:/a']\n  b: {image: b, scale: 2, volumes: ['./conf:/b:ro']}",
                 &["{name: shop--dir-conf, copy: false, path: /b, read_only: true, shared: true}"],
             ),
-            ("volumes: ['./big:/a:ro']\n  b: {image: b, volumes: ['./big/src:/b']}", &["mount that folder here too"]),
-            ("volumes: ['./big:/a']\n  b: {image: b, volumes: ['./big/src:/b:ro']}", &["mount that folder instead"]),
             ("volumes: ['./big:/a', './big/src:/a/src']\n  b: {image: b, volumes: ['./big/src:/b:ro']}", &["!instead"]),
         ],
     );
