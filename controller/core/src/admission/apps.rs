@@ -232,7 +232,7 @@ fn complete(
     notices.extend(projects::check_layer(ctx.view.model, spec)?);
     notices.extend(projects::keep_layer_size(ctx.view.model, spec));
     *spec = with_defaults(&ctx.view, std::mem::take(spec), app.default_memory);
-    super::folder_volumes::keep_conflict_choices(ctx.view.model, spec);
+    super::folder_volumes::keep_conflict_choices(&ctx.view, spec);
     replace_despite_kept_files(spec, kept.as_ref());
     check_fields(spec)?;
     replica_counts::check_shared_volume(spec)?;
@@ -285,8 +285,7 @@ fn release(
     relations::check(model, &specs, &removed)?;
     projects::check(view, &specs, &removed)?;
     super::covered_files::check(view, &specs)?;
-    let check_files =
-        |spec| nested_volumes::check(model, spec).and_then(|()| projects::check_room_at_files(view, spec));
+    let check_files = |spec| nested_volumes::check(view, spec).and_then(|()| projects::check_room_at_files(view, spec));
     specs.iter().try_for_each(|spec| check_files(spec).map_err(|why| why.of_app(spec, apps.len())))?;
     let ports = PortCheck::new(*view, &specs, &removed);
     if let Some((spec, problem)) = specs.iter().find_map(|spec| Some((spec, ports.problem(spec)?))) {

@@ -10,6 +10,7 @@ use bellows_types::app::names::{dashed, is_volume_of_folder, shortened};
 
 use super::image_volumes::{is_for_image, node_flag};
 use super::nested_volumes::may_have_data;
+use crate::context::ClusterView;
 use crate::model::Model;
 use crate::model::volumes::{key_in_command, volume_keys};
 
@@ -31,14 +32,16 @@ pub(super) fn hidden_files(
 
 /// Keeps `on_conflict` from starting a rollout by itself, because one `apply` sets it for all volumes and the next for none.
 ///
-/// The same holds for what git knows, which a commit changes. For a revision that has not worked yet, a choice
+/// The same holds for what git knows, which a commit changes. For a revision that has not started yet, a choice
 /// does count, and so does a repository that the last `apply` lacked.
-pub(super) fn keep_conflict_choices(model: &Model, spec: &mut AppSpec) {
-    let Some(app) = model.app_named(spec).filter(|_| spec.template.main.mounts.has_any_source()) else { return };
+pub(super) fn keep_conflict_choices(view: &ClusterView<'_>, spec: &mut AppSpec) {
+    let Some(app) = view.model.app_named(spec).filter(|_| spec.template.main.mounts.has_any_source()) else { return };
     let has_choice = spec.volumes().iter().any(|mount| mount.on_conflict != OnConflict::Stop);
     let mut pairs = spec.volumes().iter().zip(app.current.spec.volumes());
     let has_repository = pairs.any(|(mount, before)| mount.tracked && !before.tracked);
-    if (has_choice || has_repository) && app.has_untried_source(app.current.number) {
+    let has_started =
+        view.replicas_of(app.id).any(|(_, one)| one.observed.ready && app.current.runs_like(one.revision));
+    if (has_choice || has_repository) && app.has_untried_source(app.current.number) && !has_started {
         return;
     }
     let mut unchanged = spec.clone();
@@ -98,9 +101,9 @@ fn merged_folder(spec: &AppSpec, old: &VolumeMount) -> Option<String> {
     let VolumeMount { name, path, .. } = old;
     Some(format!(
         "what the service has written to {path} is in volume {name}, and volume {} lacks it.\n  \
-         to keep it where it is: go on mounting that folder too\n  \
-         to take it along: run `bellows cp {}:{path} FOLDER` for a copy, apply the project once with `:ro` on that mount, \
-         apply it without the mount, copy the files back, and give them their owner again with `bellows exec`",
+         to keep it where it is: add a mount of that folder at {path} to this service\n  \
+         to take it along: run `bellows cp {}:{path} FOLDER` for a copy, apply the project once with such a mount and \
+         `:ro`, apply it without the mount, copy the files back, and give them their owner again with `bellows exec`",
         outer.name, spec.name,
     ))
 }

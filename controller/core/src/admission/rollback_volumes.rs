@@ -3,7 +3,7 @@
 use bellows_types::AppSpec;
 use bellows_types::app::mounts::{FileMount, Mounts, OnConflict, OnNewImage, VolumeMount, is_within};
 
-use super::folder_volumes::{has_mount_at, is_for_folder};
+use super::folder_volumes::{has_mount_at, is_for_folder, is_subfolder};
 use super::image_volumes::{complete, is_for_image, names_of_stored, undeclared};
 use super::migrate::{may_have_one, was_built_in};
 use super::projects::keep_shared;
@@ -47,6 +47,10 @@ pub(super) fn keep_present(
         let kept = replaces_copy(current, mount, spec).then(|| mount.clone());
         let kept = kept.or_else(|| added_since(view, app, mount, spec));
         if let Some(kept) = kept.or_else(|| in_place_of_left_volume(current, mount, spec)) {
+            if is_part_of_folder(mount, spec) && !has_mount_at(spec, &mount.path) {
+                let source = current.template.main.mounts.files.iter().find(|file| file.path == mount.path);
+                spec.template.main.mounts.files.extend(source.cloned());
+            }
             spec.disposable.retain(|path| *path != kept.path);
             spec.add_volume(VolumeMount { on_conflict: OnConflict::Stop, ..kept }, current.volume_size(&mount.name));
             spec.release.recreates |= current.release.recreates;
@@ -112,7 +116,7 @@ fn added_since(view: &ClusterView<'_>, app: &App, mount: &VolumeMount, spec: &Ap
         return None;
     }
     let present = &app.current.spec.template.main.mounts;
-    if !present.has_source(mount) {
+    if !present.has_source(mount) || is_part_of_folder(mount, spec) {
         return Some(mount.clone());
     }
     // The earlier revision has the image's files there, so those become the source. Another app would get them too.
@@ -125,6 +129,11 @@ fn added_since(view: &ClusterView<'_>, app: &App, mount: &VolumeMount, spec: &Ap
         checkout: String::new(),
         ..mount.clone()
     })
+}
+
+/// Returns whether the spec mounts the folder around this one. The files of that part have moved to a volume of its own.
+fn is_part_of_folder(mount: &VolumeMount, spec: &AppSpec) -> bool {
+    spec.volumes().iter().any(|outer| is_subfolder(spec, mount, outer))
 }
 
 /// Returns a notice for each volume that `restored` has in addition to those that its revision was applied with.

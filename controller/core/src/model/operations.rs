@@ -178,6 +178,13 @@ impl Model {
         self.operations.get(&id).or_else(|| self.ended_operations.iter().rfind(|ended| ended.id == id))
     }
 
+    /// Returns whether a restore or a `volume fill` that has begun since `time` has given the volume its data.
+    pub fn was_filled_since(&self, key: &str, time: Timestamp) -> bool {
+        let later = self.ended_operations.iter().filter(|ended| ended.committed && ended.started >= time);
+        let mut transfers = later.filter_map(Operation::transfer);
+        transfers.any(|one| matches!(one.source, TransferSource::Upload(_)) && one.volumes.contains_key(key))
+    }
+
     pub fn conflicting_operation(&self, work: &Work) -> Option<&Operation> {
         self.operations.values().find(|running| running.work.conflicts_with(work))
     }

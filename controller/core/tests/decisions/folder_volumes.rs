@@ -72,7 +72,13 @@ fn a_choice_alone_changes_only_a_revision_that_has_never_worked() {
         change(&mut cluster, apply(with_volume(0o755, other)));
         assert_eq!(cluster.generation("web"), generation);
     }
-    change(&mut cluster, apply(with_volume(0o700, OnConflict::Stop)));
+    cluster.accept(apply(with_volume(0o700, OnConflict::Stop)));
+    let web = cluster.app("web");
+    let old = cluster.running(web);
+    while cluster.running(web) == old || cluster.core.view().app(web).is_none_or(|row| row.ready == 0) {
+        cluster.run(Millis(100));
+    }
+    cluster.accept(apply(with_volume(0o700, OnConflict::Keep)));
     assert_eq!(choice(&cluster), OnConflict::Stop);
 }
 

@@ -9,6 +9,7 @@ mod folder_conflicts;
 mod folder_rollbacks;
 mod folder_updates;
 mod full_disk;
+mod nested_folders;
 
 use std::process::{Child, Command, Stdio};
 
