@@ -301,7 +301,7 @@ fn is_data(source: &Path, target: &str) -> bool {
     has_name(target, DATA_NAMES) || is_for_database(source, target)
 }
 
-fn is_for_database(source: &Path, target: &str) -> bool {
+pub fn is_for_database(source: &Path, target: &str) -> bool {
     let is_state = !source.is_file() && Path::new(target).parent() == Some(Path::new("/var/lib"));
     has_name(target, DATABASE_NAMES) || is_state || has_ending(source, DATA_ENDINGS)
 }

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use super::bind_mounts::{bind_sources, binds, has_guarded_files, is_missing_or_empty, is_single, written_sources};
+use super::bind_mounts::{
+    bind_sources, binds, has_guarded_files, is_for_database, is_missing_or_empty, is_single, written_sources,
+};
 use super::draft::{AppDraft, paths_within};
 use super::mounts::container_path;
 use super::tree::Tree;
@@ -113,9 +115,10 @@ impl ProjectFolders {
             let is_other_program = other.image.as_deref().is_some_and(|theirs| Some(theirs) != image);
             let names = [inner.file_name(), other.target.file_name()];
             let is_served = names.into_iter().flatten().any(|name| is_among(name, SERVED_NAMES));
-            let is_state = !is_read_only(&other.mount) && !is_served;
+            let is_state = is_for_database(inner, &other.target.to_string_lossy())
+                || (is_other_program && !is_read_only(&other.mount) && !is_served);
             let is_configuration = other.target.iter().any(|name| is_among(name, CONFIGURATION_NAMES));
-            is_other_program && other.target != target && (is_state || is_configuration)
+            other.target != target && (is_state || is_configuration)
         };
         let has_code = self.root.starts_with(outer) || self.build_contexts.contains(outer);
         has_code && self.mounts.get(inner).into_iter().flatten().all(is_private)

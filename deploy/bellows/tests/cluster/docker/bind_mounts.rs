@@ -206,7 +206,7 @@ fn no_change_of_the_mounts_hides_what_a_service_has_written() {
     project.must(fill);
     project.must("apply -f . --wait");
     assert_eq!(shell(cli, "shop-web", "busybox cat /app/sub/*"), "source-upload");
-    assert!(refusal(whole).contains("go on mounting that folder"));
+    assert!(refusal(whole).contains("add a mount of that folder"));
 
     // One of two volumes is restored only while the service is stopped.
     let restore =

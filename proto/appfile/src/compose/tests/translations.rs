@@ -103,6 +103,7 @@ fn services_with_folders_within_each_other_share_the_inner_one() {
             (&built("./app/reports:/srv:ro"), &["path: /app/reports"]),
             (&built("./app/redis:/data"), &["!path: /app/redis", "mount that folder here too"]),
             (&built("./app/nginx:/etc/nginx:ro"), &["!path: /app/nginx"]),
+            (&built("./app/pg:/var/lib/pg").replace("image: other", "build: big"), &["!path: /app/pg"]),
         ],
     );
 }
