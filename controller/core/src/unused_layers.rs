@@ -104,7 +104,7 @@ pub fn return_notice(view: &ClusterView<'_>, app: &App) -> Option<Reason> {
     let mut files = view.state.volumes.files_of_layer(layer);
     let (_, node) = files.find(|(file, _)| has_stood_in(app, *file) && !is_own_file(view, layer, *file))?;
     let text = format!(
-        "it lacks what it has written outside volumes while it ran on {}; `bellows orphan ls` has those files",
+        "it lacks what it may have written outside volumes while it ran on {}; `bellows orphan ls` has those files",
         view.node_name(node)
     );
     Some(Reason::new("stood_in", text))

@@ -221,6 +221,7 @@ fn revision_to_log(revision: &Revision) -> wire::Revision {
             .collect(),
         proven: revision.proven,
         later_volumes: revision.later_volumes.clone(),
+        rollback: revision.is_rollback,
     }
 }
 
@@ -231,6 +232,7 @@ fn revision_from_log(revision: wire::Revision) -> Result<Revision> {
         same_as: revision.same_as.iter().map(|one| (RevisionNumber(one.first), RevisionNumber(one.last))).collect(),
         proven: revision.proven,
         later_volumes: revision.later_volumes,
+        is_rollback: revision.rollback,
         digest: SpecDigest::from_wire("digest", &revision.digest)?,
         spec: Box::new(required("spec", revision.spec)?.try_into()?),
         at: Timestamp(revision.at_unix_ms),

@@ -123,7 +123,9 @@ pub(super) fn check_undoes_more_than_volumes(app: &App, target: &Revision, resto
 /// Keeps an operator who rolls back each app of a folder in turn from undoing the first rollback with the second.
 pub(super) fn check_not_undone(app: &App, target: &Revision) -> Result<(), Refusal> {
     let is_restored = |old: &&Revision| old.number < target.number && old.spec.runs_same(&app.current.spec);
-    let Some(restored) = app.history().into_iter().find(is_restored) else { return Ok(()) };
+    let Some(restored) = app.history().into_iter().find(is_restored).filter(|_| app.current.is_rollback) else {
+        return Ok(());
+    };
     Err(Refusal::Conflict(format!(
         "app {} is back at revision {} already, with the apps that mount the same folder. To bring revision {number} \
          back for all of them, add `--to {number}`",

@@ -223,6 +223,9 @@ pub struct Revision {
     /// The names of the volumes that were added to its spec later, when they took over the files of a replica.
     #[serde(default)]
     pub later_volumes: Vec<String>,
+    /// A rollback has made it.
+    #[serde(default)]
+    pub is_rollback: bool,
     /// Of the spec's canonical encoding.
     pub digest: SpecDigest,
     pub spec: Box<AppSpec>,

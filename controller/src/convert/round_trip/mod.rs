@@ -195,6 +195,7 @@ fn revision() -> impl Strategy<Value = Revision> {
             runs_since: RevisionNumber(since),
             same_as,
             proven,
+            is_rollback: !proven,
             later_volumes: Vec::from_iter(proven.then(|| by.clone())),
             digest,
             spec,

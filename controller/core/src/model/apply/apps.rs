@@ -140,6 +140,7 @@ impl Application<'_> {
             same_as: Vec::new(),
             proven: false,
             later_volumes: Vec::new(),
+            is_rollback: false,
             digest,
             spec,
             at,
@@ -179,6 +180,7 @@ impl Application<'_> {
         let mut next = (!same_spec).then(|| app.inherit(self.revision(spec, digest, number)));
         if let Some(next) = next.as_mut().filter(|_| self.model.group.stores_new_data()) {
             next.proven = app.trusts_source(spec, is_rollback).unwrap_or(next.proven) || app.restarts_in_layer(spec);
+            next.is_rollback = is_rollback;
         }
         let recounted = wanted != app.wanted || app.current.spec.scale != spec.scale;
         let counted = recounted.then(|| self.count_record(count_reason(&spec.scale, Some(app.wanted), wanted)));

@@ -83,3 +83,20 @@ fn a_reader_returns_to_the_volume_with_its_writer() {
     change(&mut cluster, revise(Some(0)));
     assert_eq!(current(&cluster, "proxy").template.main.mounts, shared(true).template.main.mounts);
 }
+
+#[test]
+fn a_release_of_a_shared_folder_that_is_applied_again_can_be_rolled_back_again() {
+    let service = |name: &str, mode| {
+        let spec = with_volume(mode, OnConflict::Stop).with_template(|one| one.main.mounts.volumes[0].shared = true);
+        apply(AppSpec { name: name.to_owned(), ..spec })
+    };
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, service("web", 0o755));
+    create_volume(&mut cluster);
+    change(&mut cluster, service("worker", 0o755));
+    for _ in 0..2 {
+        ["web", "worker"].into_iter().for_each(|name| change(&mut cluster, service(name, 0o700)));
+        change(&mut cluster, revise(Some(0)));
+        assert_eq!(current(&cluster, "worker").template.main.mounts.files[0].mode, 0o755);
+    }
+}
