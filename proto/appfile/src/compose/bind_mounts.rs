@@ -8,7 +8,7 @@ use bellows_types::app::names::dashed;
 use bellows_types::shell::shell_word;
 
 use super::dockerfile::{context_folder, is_copied_to};
-use super::draft::{AppDraft, overlapping, paths_within};
+use super::draft::{AppDraft, paths_within};
 use super::ignore_files::{self, GitState};
 use super::tree::{ComposeResult, Tree};
 use super::values::{boolean, is_set};
@@ -48,10 +48,9 @@ pub enum VolumeFiles {
 
 pub fn classify(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -> ComposeResult<BindTranslation> {
     let is_in = |folders: &[&str]| folders.iter().any(|folder| source.starts_with(folder));
-    let is_absolute = mount.require("source")?.text()?.starts_with('/') && !source.starts_with(&mount.file.folder);
     if source.ends_with("docker.sock") || target.ends_with("/docker.sock") {
         mount.refuse("the nodes have no Docker socket; use `routes` in x-bellows instead of a proxy, or run this service outside the cluster")
-    } else if !is_absolute {
+    } else if is_of_project(mount, source) {
         of_project(draft, mount, source, target)
     } else if is_in(&["/etc/localtime", "/etc/timezone"]) {
         Ok(BindTranslation::LeftOut("replicas have the image's time zone; set the variable TZ"))
@@ -64,6 +63,11 @@ pub fn classify(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str)
     } else {
         Ok(BindTranslation::NodeFolder)
     }
+}
+
+/// Any other source is a folder of the node.
+pub fn is_of_project(mount: &Tree, source: &Path) -> bool {
+    source.starts_with(&mount.file.folder) || mount.scalar_at("source").is_some_and(|written| !written.starts_with('/'))
 }
 
 fn of_project(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -> ComposeResult<BindTranslation> {
@@ -274,11 +278,6 @@ fn new_volume(draft: &AppDraft<'_>, mount: &Tree, source: &Path, target: &str) -
             || mount.read("bind.create_host_path", boolean)? == Some(false))
     {
         return mount.refuse(format!("{shown} does not exist; create it, or correct the path"));
-    }
-    if let Some(other) = overlapping(&draft.objects.data_folders, source).find(|other| *other != source) {
-        let other = draft.project.shown(other);
-        return mount
-            .refuse(format!("{shown} and {other} overlap, but would be separate volumes; use folders side by side"));
     }
     let key = volume_key(draft, mount, source)?;
     let follows = !is_data(source, target) && is_single(draft.service) && is_kept_in_volume(draft, source, &key);

@@ -23,8 +23,6 @@ pub struct ProjectObjects {
     pub secrets: Vec<ProjectSecret>,
     pub external_volumes: Vec<String>,
     pub secret_names: BTreeSet<String>,
-    /// The folders of bind mounts that have become volumes.
-    pub data_folders: BTreeSet<PathBuf>,
     /// For example `volume shop-data`, and what has that name in the Compose file.
     owners: BTreeMap<String, String>,
 }

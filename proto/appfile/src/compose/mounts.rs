@@ -116,10 +116,10 @@ fn add_bind_mount(draft: &mut AppDraft<'_>, mount: &Tree, path: &str) -> Compose
     let shown = draft.project.shown(&source);
     let is_writable = !is_set(mount, "read_only")?;
     let translation = bind_mounts::classify(draft, mount, &source, path)?;
-    if !matches!(translation, BindTranslation::NodeFolder)
-        && let Some((other, text)) = super::nested_folders::unseen_writes(draft, mount, &source)
-    {
-        draft.findings.note_with(Consequence::Data, mount, &draft.project.shown(&other), text);
+    if !matches!(translation, BindTranslation::NodeFolder) {
+        for (other, text) in super::nested_folders::unseen_writes(draft, mount, &source) {
+            draft.findings.note_with(Consequence::Data, mount, &draft.project.shown(&other), text);
+        }
     }
     let mut note = |detail: &str, text: &str| draft.findings.note_with(Consequence::Data, mount, detail, text);
     match translation {
@@ -181,9 +181,6 @@ fn add_volume_files(
     let source = mount.require("source")?.path()?;
     if let Some(owner) = bind_mounts::chosen_owner(draft, &source) {
         volume.set_default("owner", owner);
-    }
-    if bind_mounts::is_missing_or_empty(&source) {
-        draft.objects.data_folders.insert(source.clone());
     }
     match files {
         VolumeFiles::None => return Ok(()),

@@ -7,7 +7,8 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use super::bind_mounts::{
-    bind_sources, binds, has_guarded_files, is_for_database, is_missing_or_empty, is_single, written_sources,
+    bind_sources, binds, has_guarded_files, is_for_database, is_missing_or_empty, is_of_project, is_single,
+    written_sources,
 };
 use super::draft::{AppDraft, paths_within};
 use super::mounts::container_path;
@@ -37,35 +38,38 @@ struct ProjectFolders {
 /// reader needs only the folders that are written.
 pub fn add_implied_mounts(model: &mut Tree) {
     let folders = ProjectFolders::of(model);
-    for service in model.children_at("services") {
-        let written: BTreeSet<PathBuf> = written_sources(service).collect();
-        let image = service.scalar_at("image").map(str::to_owned);
-        folders.add_within(service, false, |outer, inner, target| {
-            written.contains(outer)
-                && !folders.is_private_to_others(outer, inner, target, image.as_deref())
-                && !has_guarded_files(inner, &target.to_string_lossy())
-        });
+    for is_for_readers in [false, true] {
+        let written = written_folders(model);
+        for service in model.children_at("services") {
+            let (context, is_single) = (build_context(service), is_single(service));
+            let image = service.scalar_at("image").map(str::to_owned);
+            // Several replicas write only to the volume of an empty folder.
+            let is_writable = |(source, mount): &(PathBuf, &Tree)| {
+                !is_read_only(mount) && written.contains(source) && (is_single || is_missing_or_empty(source))
+            };
+            let writable: BTreeSet<PathBuf> = binds(service).filter(is_writable).map(|(source, _)| source).collect();
+            folders.add_within(service, is_for_readers, |outer, inner, target| {
+                let is_private = || folders.is_private_to_others(outer, inner, target, image.as_deref());
+                if !is_for_readers {
+                    return writable.contains(outer)
+                        && !is_private()
+                        && !has_guarded_files(inner, &target.to_string_lossy());
+                }
+                let is_built_in = context.as_deref() == Some(outer);
+                // A volume ties several replicas to one node, so they get none unless they have one already.
+                let may_mount = is_single || is_missing_or_empty(outer) || (written.contains(outer) && !is_built_in);
+                may_mount && !writable.contains(outer) && written.contains(inner) && !(is_built_in && is_private())
+            });
+        }
     }
+}
 
+/// Returns the folders that are volumes with a writer.
+fn written_folders(model: &Tree) -> BTreeSet<PathBuf> {
     let services = || model.fields_at("services").iter().map(|(_, service)| service);
-    let filled =
+    let empty =
         services().flat_map(binds).filter(|(source, mount)| !is_read_only(mount) && is_missing_or_empty(source));
-    let written: BTreeSet<PathBuf> =
-        services().flat_map(written_sources).chain(filled.map(|(source, _)| source)).collect();
-    for service in model.children_at("services") {
-        let own: BTreeSet<PathBuf> = written_sources(service).collect();
-        let (context, is_single) = (build_context(service), is_single(service));
-        let image = service.scalar_at("image").map(str::to_owned);
-        folders.add_within(service, true, |outer, inner, target| {
-            let is_built_in = context.as_deref() == Some(outer);
-            // A volume ties several replicas to one node, so they get none unless they have one already.
-            let may_mount = is_single || (written.contains(outer) && !is_built_in);
-            may_mount
-                && !own.contains(outer)
-                && written.contains(inner)
-                && !(is_built_in && folders.is_private_to_others(outer, inner, target, image.as_deref()))
-        });
-    }
+    services().flat_map(written_sources).chain(empty.map(|(source, _)| source)).collect()
 }
 
 impl ProjectFolders {
@@ -74,7 +78,7 @@ impl ProjectFolders {
         for (_, service) in model.fields_at("services") {
             folders.build_contexts.extend(build_context(service));
             let image = service.scalar_at("image").filter(|_| !service.has("build"));
-            for (source, mount) in binds(service).filter(|(source, _)| source.starts_with(&folders.root)) {
+            for (source, mount) in binds(service).filter(|(source, mount)| is_of_project(mount, source)) {
                 let Some(target) = target_of(mount).filter(|_| !source.is_file()) else { continue };
                 let found = FolderMount { mount: mount.clone(), target, image: image.map(str::to_owned) };
                 folders.mounts.entry(source).or_default().push(found);
@@ -85,8 +89,9 @@ impl ProjectFolders {
 
     /// `is_wanted` gets the nearest folder that the service mounts around an inner one, that one, and its new path.
     fn add_within(&self, service: &mut Tree, read_only: bool, is_wanted: impl Fn(&Path, &Path, &Path) -> bool) {
+        let own = binds(service).filter(|(source, mount)| is_of_project(mount, source));
         let own: BTreeMap<PathBuf, PathBuf> =
-            binds(service).filter_map(|(source, mount)| Some((source, target_of(mount)?))).collect();
+            own.filter_map(|(source, mount)| Some((source, target_of(mount)?))).collect();
         let mut taken: BTreeSet<PathBuf> = service.items_at("volumes").iter().filter_map(target_of).collect();
         let within = |outer: &PathBuf| {
             let outer = outer.clone();
@@ -142,19 +147,24 @@ fn build_context(service: &Tree) -> Option<PathBuf> {
     build.get("context").unwrap_or(&build.holding(".")).path().ok()
 }
 
-/// Returns a folder whose writes the service misses in `source` despite its implied mounts, and what to say about that.
-pub fn unseen_writes(draft: &AppDraft<'_>, mount: &Tree, source: &Path) -> Option<(PathBuf, &'static str)> {
+/// Returns the folders whose writes the service misses in `source` despite its implied mounts, and what to say about each.
+pub fn unseen_writes(draft: &AppDraft<'_>, mount: &Tree, source: &Path) -> Vec<(PathBuf, &'static str)> {
     let project = draft.project;
-    let is_foreign = |folder: &&PathBuf| *folder != source && bind_sources(draft.service).all(|own| own != **folder);
+    let own: BTreeSet<_> = binds(draft.service).map(|(source, mount)| (source, target_of(mount))).collect();
+    let is_own = |folder: &Path| own.iter().any(|(source, _)| source == folder);
     let is_volume = |folder: &&PathBuf| {
         is_missing_or_empty(folder) || (project.written_sources.contains(*folder) && folder.is_dir())
     };
-    if let Some(inner) = paths_within(&project.bind_sources, source).filter(is_volume).find(is_foreign) {
-        return Some((
-            inner.clone(),
-            "lacks what other services write there; to read that, mount that folder here too, with `:ro`",
-        ));
-    }
+    let of_inner = paths_within(&project.bind_sources, source).filter(is_volume).filter_map(|inner| {
+        let place = target_of(mount)?.join(inner.strip_prefix(source).ok()?);
+        let text = match is_own(inner) {
+            true => {
+                "lacks what is written through the service's other mount of that folder; use only that mount's path"
+            }
+            false => "lacks what other services write there; to read that, mount that folder here too, with `:ro`",
+        };
+        (inner != source && !own.contains(&(inner.clone(), Some(place)))).then(|| (inner.clone(), text))
+    });
 
     // A service that mounts this folder too writes into the volume of this folder.
     let services = project.model.fields_at("services").iter().map(|(_, service)| service);
@@ -164,9 +174,8 @@ pub fn unseen_writes(draft: &AppDraft<'_>, mount: &Tree, source: &Path) -> Optio
         true => *outer != project.model.file.folder,
         false => is_read_only(mount),
     };
-    let outer = writers.filter(|outer| source.starts_with(outer) && is_read(outer)).find(|outer| is_foreign(&outer))?;
-    Some((
-        outer,
-        "lacks what other services write through that folder around it; if it needs that, mount that folder instead",
-    ))
+    let outer = writers.filter(|outer| source.starts_with(outer) && is_read(outer)).find(|outer| !is_own(outer));
+    let text =
+        "lacks what other services write through that folder around it; if it needs that, mount that folder instead";
+    of_inner.chain(outer.map(|outer| (outer, text))).collect()
 }

@@ -13,7 +13,6 @@ fn needs_that_cannot_be_met_are_named() {
             ("cap_add: [NET_ADMIN]", &["NET_ADMIN"]),
             ("volumes: ['/var/run/docker.sock:/var/run/docker.sock']", &["Docker socket"]),
             ("volumes: ['./pg:/var/lib/postgresql/data']", &["pg has data"]),
-            ("volumes: ['./a:/a', './a/b:/b']", &["overlap"]),
             ("volumes: ['./conf:/var/lib/influxdb']", &["conf has data"]),
             ("volumes: ['./conf:/data']\n    scale: 2", &["conf has data"]),
             (
