@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use bellows_types::AppSpec;
 use bellows_types::app::files::is_placeholder;
 use bellows_types::app::mounts::{FileMount, Mounts, OnConflict, OnNewImage, VolumeMount, is_within};
-use bellows_types::app::names::{dashed, is_volume_of_folder, shortened};
+use bellows_types::app::names::is_volume_of_folder;
 
 use super::image_volumes::{is_for_image, node_flag};
 use super::nested_volumes::may_have_data;
+use super::subfolders::start_of_inner_names;
 use crate::context::ClusterView;
 use crate::model::Model;
 use crate::model::volumes::{key_in_command, volume_keys};
@@ -23,10 +24,9 @@ pub(super) fn hidden_files(
 ) -> Option<String> {
     let has_data = |(_, old): &(String, &VolumeMount)| is_for_folder(before, old) && may_have_data(model, before, old);
     replaced_volume(before, spec).or_else(|| {
-        volume_keys(before).zip(before.volumes()).filter(has_data).find_map(|(key, old)| {
-            merged_folder(spec, old)
-                .or_else(|| renamed_folder(model, spec, &key, old).filter(|_| !wanted.contains(&key)))
-        })
+        let mut left =
+            volume_keys(before).zip(before.volumes()).filter(has_data).filter(|(key, _)| !wanted.contains(key));
+        left.find_map(|(key, old)| renamed_folder(model, spec, &key, old))
     })
 }
 
@@ -86,28 +86,6 @@ pub(super) fn is_for_folder(spec: &AppSpec, mount: &VolumeMount) -> bool {
     spec.template.project.as_ref().is_some_and(|project| is_volume_of_folder(project, &mount.name))
 }
 
-/// Returns whether `inner` has the folder that `outer` shows at the same path under Docker.
-pub(super) fn is_subfolder(spec: &AppSpec, inner: &VolumeMount, outer: &VolumeMount) -> bool {
-    let Some(path) = inner.path.strip_prefix(&outer.path).filter(|path| path.starts_with('/')) else { return false };
-    let start = outer.name.strip_suffix("-dir").filter(|_| !outer.name.contains("--"));
-    let start = start.map_or_else(|| outer.name.clone(), |project| format!("{project}--dir"));
-    is_for_folder(spec, outer) && inner.name == shortened(format!("{start}-{}", dashed(path)))
-}
-
-/// Finds a folder that loses its own mount, and is then a part of the volume around it.
-fn merged_folder(spec: &AppSpec, old: &VolumeMount) -> Option<String> {
-    let is_dropped = !has_mount_at(spec, &old.path);
-    let outer = spec.volumes().iter().find(|outer| is_dropped && is_subfolder(spec, old, outer))?;
-    let VolumeMount { name, path, .. } = old;
-    Some(format!(
-        "what the service has written to {path} is in volume {name}, and volume {} lacks it.\n  \
-         to keep it where it is: add a mount of that folder at {path} to this service\n  \
-         to take it along: run `bellows cp {}:{path} FOLDER` for a copy, apply the project once with such a mount and \
-         `:ro`, apply it without the mount, copy the files back, and give them their owner again with `bellows exec`",
-        outer.name, spec.name,
-    ))
-}
-
 pub(super) fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String> {
     // Only a new mount, which its author has chosen, replaces the volume for a `VOLUME`.
     let mut writable = before.volumes().iter().filter(|mount| !mount.read_only && !is_for_image(before, mount));
@@ -153,10 +131,21 @@ fn renamed_folder(model: &Model, spec: &AppSpec, old_key: &str, old: &VolumeMoun
     let (key, new) = mounts().find(|(_, new)| new.path == old.path).or_else(|| mounts().find(is_new_folder))?;
     let (name, path, node) = (&old.name, &old.path, node_flag(model, spec, old));
     let (from, to) = (key_in_command(old_key), key_in_command(&key));
+    // The names do not tell `app/media` from `app-media`.
+    let if_nested = if name.starts_with(&start_of_inner_names(new)) {
+        format!("if that folder lies within the new one: mount it too, at its place in {}\n  ", new.path)
+    } else if new.name.starts_with(&start_of_inner_names(old)) {
+        format!(
+            "if the new folder lies within that one: run `bellows volume fill {to} {}:{path}/SUBFOLDER{node}`\n  ",
+            spec.name
+        )
+    } else {
+        String::new()
+    };
     (!model.volumes.contains_key(&key)).then(|| {
         format!(
             "what the service has written to {path} is in volume {name}, and the new volume {} would start without it.\n  \
-             to take it along: stop the project, and run `bellows volume backup {from} {name}.zst` and \
+             {if_nested}if the folder was renamed: stop the project, and run `bellows volume backup {from} {name}.zst` and \
              `bellows volume restore {to} {name}.zst --from {name}{node}`\n  \
              to start without it: run `bellows volume fill {to} FOLDER{node}` with an empty folder",
             new.name

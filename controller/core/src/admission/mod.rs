@@ -29,6 +29,7 @@ mod runs;
 mod secrets;
 mod signals;
 mod stranded_volumes;
+mod subfolders;
 pub mod transfers;
 pub mod upgrade;
 mod volume_groups;

@@ -1,25 +1,22 @@
-//! Keeps a new mount of a volume from hiding a part of another one. The controller cannot know which folders have files, so any may.
+//! Keeps a new volume from hiding a part of another one. The controller cannot know which folders have files, so any may.
 
 use bellows_types::AppSpec;
-use bellows_types::app::mounts::{OnNewImage, VolumeMount, is_within};
+use bellows_types::app::mounts::{VolumeMount, is_within};
 
-use super::covered_files::writes_to_layer;
-use super::folder_volumes::{has_mount_at, is_subfolder};
 use super::image_volumes::{fill_command, node_flag};
 use super::migrate::was_built_in;
-use crate::context::ClusterView;
+use super::subfolders::is_subfolder;
 use crate::model::command::Refusal;
-use crate::model::volumes::{key_in_command, volume_keys};
-use crate::model::{App, Model, object_key};
+use crate::model::volumes::volume_keys;
+use crate::model::{Model, object_key};
 
 /// Follows a refusal whose steps may need a running replica.
-const AFTER_REMOVAL: &str = "The service was removed. If a step needs it, first apply its earlier file. \
+pub(super) const AFTER_REMOVAL: &str = "The service was removed. If a step needs it, first apply its earlier file. \
     If you no longer need that data, delete its volume with `bellows volume rm`";
 
-/// Refuses a volume that would be mounted without what the app has written to its path in another volume.
-pub(super) fn check(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
-    let problem = problem_of_change(view.model, spec, |before| hidden_part(view.model, before, spec));
-    let problem = problem.or_else(|| unmerged_folder(view, view.model.app_named(spec)?, spec));
+/// Refuses a new volume that would start without what the app has written to its path in another volume.
+pub(super) fn check(model: &Model, spec: &AppSpec) -> Result<(), Refusal> {
+    let problem = problem_of_change(model, spec, |before| hidden_part(model, before, spec));
     problem.map_or(Ok(()), |problem| Err(Refusal::Conflict(problem)))
 }
 
@@ -59,36 +56,5 @@ fn hidden_part(model: &Model, before: &AppSpec, spec: &AppSpec) -> Option<String
                 fill_command(&key, &sources, spec.volume_size(name), &node_flag(model, spec, outer)),
             )
         })
-    })
-}
-
-/// Finds a subfolder that has been a volume of another service, while this one has written to it through the folder around it.
-fn unmerged_folder(view: &ClusterView<'_>, app: &App, spec: &AppSpec) -> Option<String> {
-    let (model, before) = (view.model, &*app.current.spec);
-    let has_run = view.replicas_of(app.id).next().is_some() || view.state.volumes.layers_of(app.id).next().is_some();
-    let has_written = |inner: &VolumeMount, outer: &VolumeMount| {
-        let is_taken_over = outer.on_new_image == OnNewImage::Update && has_run && writes_to_layer(before, inner);
-        is_taken_over || before.volumes().iter().any(|old| old.name == outer.name && may_have_data(model, before, old))
-    };
-    let is_added = |(key, new): &(String, &VolumeMount)| {
-        !new.read_only
-            && !has_mount_at(before, &new.path)
-            && spec.volumes().iter().any(|outer| is_subfolder(spec, new, outer) && has_written(new, outer))
-            && !model.was_filled_since(key, app.current.at)
-    };
-    volume_keys(spec).zip(spec.volumes()).filter(is_added).find_map(|(key, VolumeMount { name, path, .. })| {
-        let users = model.volume_users(&key).filter(|user| user.id != app.id && user.run.is_none());
-        let other = users.map(|user| &user.current.spec).find(|other| other.job().is_none())?;
-        let theirs = &other.volumes().iter().find(|mount| mount.name == *name)?.path;
-        let own = format!("{}:{path}", spec.name);
-        Some(format!(
-            "{} has this service's folder {path} in volume {name}, which would hide what the service has written there.\n  \
-             to merge their files: let both run but stop writing there, run `bellows volume fill {} {own} {}:{theirs} \
-             --replace`, and apply the file\n  \
-             if the service has no such folder: run that command without {own}",
-            other.name,
-            key_in_command(&key),
-            other.name,
-        ))
     })
 }

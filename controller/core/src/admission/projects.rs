@@ -6,8 +6,8 @@ use bellows_types::app::Scale;
 use bellows_types::app::mounts::{OnNewImage, VolumeMount, is_within};
 use bellows_types::{AppId, AppSpec, is_same_image};
 
-use super::folder_volumes;
 use super::nested_volumes::problem_of_change;
+use super::{folder_volumes, subfolders};
 use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::{key_in_command, mounts_volume, volume_keys};
@@ -32,6 +32,7 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
         };
         let hidden_files = |before: &AppSpec| folder_volumes::hidden_files(view.model, before, spec, &wanted);
         let problem = view.model.app_named(spec).map_or_else(of_renamed, |_| None);
+        let problem = problem.or_else(|| subfolders::hidden_files(view, spec, removed, &wanted));
         let problem = problem.or_else(|| problem_of_change(view.model, spec, hidden_files));
         let misspelled = || {
             let mut new = volume_keys(spec).filter(|key| !view.model.volumes.contains_key(key));

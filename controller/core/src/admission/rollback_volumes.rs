@@ -3,10 +3,11 @@
 use bellows_types::AppSpec;
 use bellows_types::app::mounts::{FileMount, Mounts, OnConflict, OnNewImage, VolumeMount, is_within};
 
-use super::folder_volumes::{has_mount_at, is_for_folder, is_subfolder};
+use super::folder_volumes::{has_mount_at, is_for_folder};
 use super::image_volumes::{complete, is_for_image, names_of_stored, undeclared};
 use super::migrate::{may_have_one, was_built_in};
 use super::projects::keep_shared;
+use super::subfolders::is_subfolder;
 use crate::context::ClusterView;
 use crate::model::command::{KeptFiles, Refusal};
 use crate::model::volumes::{mounts_volume, volume_keys};

@@ -20,7 +20,7 @@ fn write_services(project: &BuildProject, services: &[(&str, &str)]) {
 fn apply_as_advised(project: &BuildProject) -> Vec<String> {
     let mut commands = Vec::new();
     loop {
-        let output = project.command("apply -f . --wait").output().expect("it was built");
+        let output = project.command("apply -f . --prune --wait").output().expect("it was built");
         if output.status.success() {
             return commands;
         }
@@ -73,5 +73,35 @@ fn a_later_mount_of_a_subfolder_hides_no_file_also_after_a_rollback() {
     assert_eq!(run("web", "cd /app/media; echo >late; echo *"), "early late logo other\n");
     project.must("rollback shop-web --to 1 --wait");
     assert_eq!(run("web", "cd /app; echo * media/*e"), "media media/late\n");
+    project.cluster.end();
+}
+
+#[test]
+fn another_name_or_path_in_the_same_step_hides_no_file_of_a_subfolder() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let project = BuildProject::new();
+    let run = |service: &str, script: &str| shell(&project.cluster.dev.cli, &format!("shop-{service}"), script);
+    let proxy = ("proxy", "./app/media:/srv:ro");
+    project.write("app/media/logo", "");
+    write_services(&project, &[("web", "./app:/app")]);
+    project.must("apply -f . --wait");
+    assert_eq!(run("web", "echo >/app/media/first"), "");
+
+    write_services(&project, &[("site", "./app:/code"), proxy]);
+    assert_eq!(apply_as_advised(&project).len(), 1);
+    assert_eq!(run("proxy", "cd /srv; echo *"), "first logo\n");
+    write_services(&project, &[("shop", "./app:/www")]);
+    let refusal = text(&project.command("apply -f . --prune").output().expect("it was built").stderr);
+    assert!(refusal.contains("add a mount of that folder at /www/media"), "{refusal}");
+
+    // The subfolder's volume is left behind as advised, and is outdated when it gets a mount again.
+    for mounts in ["./app:/code, ./app/media:/code/media:ro", "./app:/code"] {
+        write_services(&project, &[("site", mounts)]);
+        project.must("apply -f . --prune --wait");
+    }
+    assert_eq!(run("site", "echo >/code/media/second"), "");
+    write_services(&project, &[("site", "./app:/code"), proxy]);
+    assert_eq!(apply_as_advised(&project), ["fill shop--dir-app-media shop-site:/code/media --replace"]);
+    assert_eq!(run("proxy", "cd /srv; echo *"), "first logo second\n");
     project.cluster.end();
 }
