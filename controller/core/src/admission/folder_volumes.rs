@@ -133,10 +133,10 @@ fn renamed_folder(model: &Model, spec: &AppSpec, old_key: &str, old: &VolumeMoun
     let (from, to) = (key_in_command(old_key), key_in_command(&key));
     // The names do not tell `app/media` from `app-media`.
     let if_nested = if name.starts_with(&start_of_inner_names(new)) {
-        format!("if that folder lies within the new one: mount it too, at its place in {}\n  ", new.path)
+        format!("if that folder lies within the new one: mount it too, at its place in {}\n  otherwise, ", new.path)
     } else if new.name.starts_with(&start_of_inner_names(old)) {
         format!(
-            "if the new folder lies within that one: run `bellows volume fill {to} {}:{path}/SUBFOLDER{node}`\n  ",
+            "if the new folder lies within that one: run `bellows volume fill {to} {}:{path}/SUBFOLDER{node}`\n  otherwise, ",
             spec.name
         )
     } else {
@@ -145,7 +145,7 @@ fn renamed_folder(model: &Model, spec: &AppSpec, old_key: &str, old: &VolumeMoun
     (!model.volumes.contains_key(&key)).then(|| {
         format!(
             "what the service has written to {path} is in volume {name}, and the new volume {} would start without it.\n  \
-             {if_nested}if the folder was renamed: stop the project, and run `bellows volume backup {from} {name}.zst` and \
+             {if_nested}to take it along: stop the project, and run `bellows volume backup {from} {name}.zst` and \
              `bellows volume restore {to} {name}.zst --from {name}{node}`\n  \
              to start without it: run `bellows volume fill {to} FOLDER{node}` with an empty folder",
             new.name

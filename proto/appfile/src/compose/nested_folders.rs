@@ -161,7 +161,7 @@ pub fn unseen_writes(draft: &AppDraft<'_>, mount: &Tree, source: &Path) -> Vec<(
             true => {
                 "lacks what is written through the service's other mount of that folder; use only that mount's path"
             }
-            false => "lacks what other services write there; to read that, mount that folder here too, with `:ro`",
+            false => "lacks what other services write there, and they lack its writes; mount that folder here too, with `:ro` if this service only reads it",
         };
         (inner != source && !own.contains(&(inner.clone(), Some(place)))).then(|| (inner.clone(), text))
     });
