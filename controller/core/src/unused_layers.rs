@@ -51,34 +51,49 @@ fn has_stood_in(app: &App, file: HeldLayer) -> bool {
     file.rank == 0 && app.runs.stand_ins.contains(&file.first)
 }
 
-/// Returns the only replica of a service with its file, and the service's own file with its node, if the two differ.
-fn stand_in<'a>(
+/// Returns the only replica of a service, and the service's own file with its node.
+fn only_replica<'a>(
     view: &'a ClusterView<'_>,
     app: &'a App,
     is_included: impl Fn(NodeId) -> bool,
-) -> Option<(&'a Replica, HeldLayer, (HeldLayer, NodeId))> {
+) -> Option<(&'a Replica, HeldLayer, NodeId)> {
     let spec = &app.serving().spec;
     let layer = layer_of(view, app.id, spec).filter(|_| view.wanted(app.id) == 1)?;
     let (own, home) = first_file(view, layer, is_included)?;
     let [replica] = users_of_layer(view, app.id, spec).collect::<Vec<_>>()[..] else { return None };
-    let is_its_file = |(file, node): &(HeldLayer, NodeId)| (file.last, *node) == (replica.id, replica.node);
-    let (used, _) = view.state.volumes.files_of_layer(layer).find(is_its_file)?;
-    (!used.is_same_file(&own)).then_some((replica, used, (own, home)))
+    Some((replica, own, home))
 }
 
-/// Returns the file of a stand-in that the log lacks. Once the service's own file is deleted, no report would tell.
-pub fn unrecorded_stand_in(view: &ClusterView<'_>, app: AppId) -> Option<HeldLayer> {
-    let app = view.model.apps.get(&app).filter(|_| view.model.group.stores_new_data())?;
-    let (_, used, (own, home)) = stand_in(view, app, |_| true)?;
-    let is_left_by_adoption = own.rank > 0 && !view.is_gone(home);
-    (!is_left_by_adoption && !app.runs.stand_ins.contains(&used.first)).then_some(used)
+/// Returns `None` until its node has reported it.
+fn file_of(view: &ClusterView<'_>, layer: StoredLayer, replica: &Replica) -> Option<HeldLayer> {
+    let is_its_file = |(file, node): &(HeldLayer, NodeId)| (file.last, *node) == (replica.id, replica.node);
+    view.state.volumes.files_of_layer(layer).find(is_its_file).map(|(file, _)| file)
+}
+
+/// Returns the first replica of a stand-in's file that the log lacks. Once the service's own file is deleted, no report would tell.
+///
+/// A stand-in is known from its start order on, because the node may be back before the file is reported.
+pub fn unrecorded_stand_in(view: &ClusterView<'_>, app: &App) -> Option<ReplicaId> {
+    // Other apps do not pay for the digest.
+    app.serving().spec.template.like_docker.as_ref().filter(|_| view.model.group.stores_new_data())?;
+    let (replica, own, home) = only_replica(view, app, |_| true)?;
+    let first = match file_of(view, own.layer, replica) {
+        // An operator who adopts a file chooses to leave the one that is in use.
+        Some(used) if own.rank == 0 || view.is_gone(home) => used.first,
+        None if view.is_gone(home) => {
+            first_file(view, own.layer, |node| node == replica.node).map_or(replica.id, |(free, _)| free.first)
+        }
+        _ => return None,
+    };
+    (first != own.first && !app.runs.stand_ins.contains(&first)).then_some(first)
 }
 
 pub fn due_return(view: &ClusterView<'_>, app: AppId) -> Option<LayerReturn> {
     let declared = view.model.apps.get(&app)?;
-    let (replica, _, (own, home)) = stand_in(view, declared, |node| !view.is_gone(node))?;
+    let (replica, own, home) = only_replica(view, declared, |node| !view.is_gone(node))?;
     let attempt = (own, view.state.node(home)?.live_session()?.id);
-    let is_due = replica.stays()
+    let is_due = !file_of(view, own.layer, replica)?.is_same_file(&own)
+        && replica.stays()
         && view.state.apps.get(&app)?.returned_to != Some(attempt)
         && view.model.nodes.keys().any(|node| is_usable(view, *node, &declared.serving().spec));
     is_due.then_some(LayerReturn { stand_in: replica.id, home, attempt })

@@ -33,6 +33,13 @@ pub fn awaits_files(view: &ClusterView<'_>, declared: &App, revision: &Revision)
     view.replicas_of(declared.id).any(|(_, replica)| leaves_files(replica))
 }
 
+/// Records a replica that runs, or is about to, with other files than the service's own.
+pub fn record_stand_in(ctx: &mut LeaderContext<'_>, declared: &App) {
+    if let Some(first) = unrecorded_stand_in(&ctx.view(), declared) {
+        runs::propose(ctx, declared.id, RunStep::StandsIn(first));
+    }
+}
+
 /// Deletes the files that are not needed, and returns services to their own files.
 pub fn sweep(ctx: &mut LeaderContext<'_>) {
     if ctx.now < ctx.state.volumes.layer_sweep_due || ctx.view().waits_for_id_skip() || ctx.model.observing {
@@ -48,9 +55,6 @@ pub fn sweep(ctx: &mut LeaderContext<'_>) {
     for (layer, node) in reachable {
         let view = ctx.view();
         if view.state.replicas.get(layer.last).is_some_and(|user| user.node == node) {
-            if unrecorded_stand_in(&view, layer.layer.app) == Some(layer) {
-                runs::propose(ctx, layer.layer.app, RunStep::StandsIn(layer.first));
-            }
             continue;
         }
         if is_unneeded(&view, layer, node) {
@@ -91,6 +95,10 @@ fn return_to_files(ctx: &mut LeaderContext<'_>, app: AppId) {
         "the service returns to its files from {}, and `bellows orphan ls` keeps those of this replica",
         view.node_name(home)
     );
+    // A new leader may have learnt of the service's own files only now.
+    if let Some(declared) = ctx.model.apps.get(&app) {
+        record_stand_in(ctx, declared);
+    }
     replacements::replace_one(ctx, stand_in, Reason::new("files_back", text));
     ctx.state.apps.entry(app).or_default().returned_to = Some(attempt);
 }

@@ -182,9 +182,9 @@ fn no_change_deletes_the_files_of_a_stand_in() {
     let (&other, agent) = cluster.agents.iter().find(|(node, _)| **node != home).expect("two have joined");
     let stand_in = *agent.replicas.keys().next().expect("it was replaced");
     let layer = cluster.agents[&home].facts.volumes.layers[0].layer;
-    report(&mut cluster, other, HeldLayer::new(layer, stand_in));
-    cluster.run(A_WHILE);
+    // The node is back before the file is reported.
     cluster.wake(home);
+    report(&mut cluster, other, HeldLayer::new(layer, stand_in));
     cluster.run(A_WHILE);
     assert_eq!(report_claim(&mut cluster), home);
     let warning = cluster.core.view().app(layer.app).and_then(|row| row.warning);
