@@ -30,6 +30,19 @@ pub(super) fn hidden_files(
     })
 }
 
+/// As [`hidden_files`], for a new service and one that is removed. Only a mount at the same path shows that it was renamed.
+pub(super) fn hidden_by_successor(
+    model: &Model,
+    old: &AppSpec,
+    spec: &AppSpec,
+    wanted: &BTreeSet<String>,
+) -> Option<String> {
+    let at_same_paths = old
+        .clone()
+        .with_template(|template| template.main.mounts.volumes.retain(|mount| has_mount_at(spec, &mount.path)));
+    replaced_volume(old, spec).or_else(|| hidden_files(model, &at_same_paths, spec, wanted))
+}
+
 /// Keeps `on_conflict` from starting a rollout by itself, because one `apply` sets it for all volumes and the next for none.
 ///
 /// The same holds for what git knows, which a commit changes. For a revision that has not started yet, a choice
@@ -86,7 +99,7 @@ pub(super) fn is_for_folder(spec: &AppSpec, mount: &VolumeMount) -> bool {
     spec.template.project.as_ref().is_some_and(|project| is_volume_of_folder(project, &mount.name))
 }
 
-pub(super) fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String> {
+fn replaced_volume(before: &AppSpec, spec: &AppSpec) -> Option<String> {
     // Only a new mount, which its author has chosen, replaces the volume for a `VOLUME`.
     let mut writable = before.volumes().iter().filter(|mount| !mount.read_only && !is_for_image(before, mount));
     let has_files =

@@ -67,9 +67,14 @@ impl RequestedSecrets {
         let notice = |(mount, version): (&SecretMount, u32)| {
             let newest = view.model.newest_secret(&object_key(&spec.tenant, &mount.name))?.version;
             let name = with_tenant_flag(&spec.tenant, &mount.name);
-            (version < newest).then(|| {
-                format!("it keeps version {version} of secret {}, as after a rollback; `bellows secret set {name}` replaces it", mount.name)
-            })
+            let remedy = match spec.template.project {
+                Some(_) => format!(
+                    "a new value in its `file` or `environment` replaces it, or `bellows secret set {name}` if it is external"
+                ),
+                None => format!("`bellows secret set {name}` replaces it"),
+            };
+            (version < newest)
+                .then(|| format!("it keeps version {version} of secret {}, as after a rollback; {remedy}", mount.name))
         };
         spec.secrets().filter_map(notice).collect()
     }

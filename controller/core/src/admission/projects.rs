@@ -28,7 +28,7 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec], removed: &BTreeS
             let mut own =
                 pruned.filter(|old| (&old.tenant, &old.template.project) == (&spec.tenant, &spec.template.project));
             earlier_name(view, spec, &mentioned)
-                .or_else(|| own.find_map(|old| folder_volumes::replaced_volume(old, spec)))
+                .or_else(|| own.find_map(|old| folder_volumes::hidden_by_successor(view.model, old, spec, &wanted)))
         };
         let hidden_files = |before: &AppSpec| folder_volumes::hidden_files(view.model, before, spec, &wanted);
         let problem = view.model.app_named(spec).map_or_else(of_renamed, |_| None);

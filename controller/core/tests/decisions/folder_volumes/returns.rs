@@ -100,3 +100,18 @@ fn a_release_of_a_shared_folder_that_is_applied_again_can_be_rolled_back_again()
         assert_eq!(current(&cluster, "worker").template.main.mounts.files[0].mode, 0o755);
     }
 }
+
+#[test]
+fn a_service_and_its_folder_are_not_renamed_without_the_files() {
+    let mut cluster = at_level(LATEST);
+    change(&mut cluster, apply(with_volume(0o755, OnConflict::Stop)));
+    create_volume(&mut cluster);
+    let mut renamed = AppSpec { name: "cache".to_owned(), ..with_copy(0o755) };
+    let (name, path) = ("shop--dir-cache".to_owned(), "/site".to_owned());
+    renamed.add_volume(VolumeMount { name, path, ..VolumeMount::default() }, Bytes(1 << 30));
+    let mut request = apply(renamed);
+    let Request::Apply { prune_except, .. } = &mut request else { panic!("it applies a file") };
+    *prune_except = Some([].into());
+    let outcome = format!("{:?}", cluster.request(request));
+    assert!(outcome.contains("the new volume shop--dir-cache would start without it"), "{outcome}");
+}
