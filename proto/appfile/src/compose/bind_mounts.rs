@@ -305,8 +305,8 @@ pub fn is_for_database(source: &Path, target: &str) -> bool {
     has_name(target, DATABASE_NAMES) || is_state || has_ending(source, DATA_ENDINGS)
 }
 
-fn has_name(target: &str, names: &str) -> bool {
-    names.split(' ').any(|name| Path::new(target).ends_with(name))
+pub fn has_name(path: impl AsRef<Path>, names: &str) -> bool {
+    names.split(' ').any(|name| path.as_ref().ends_with(name))
 }
 
 /// Returns the files by which databases are known. Looks three levels deep, and not into folders of packages.

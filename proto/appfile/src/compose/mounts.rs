@@ -44,7 +44,7 @@ pub fn container_path(written: &str) -> String {
     resolve(Path::new("/"), Path::new(written)).display().to_string()
 }
 
-fn target(mount: &Tree) -> Option<String> {
+pub fn target(mount: &Tree) -> Option<String> {
     mount.scalar_at("target").map(container_path)
 }
 

@@ -3,15 +3,13 @@
 //! The inner folder is a volume of its own. Each service with the outer folder gets a mount of that volume.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use super::bind_mounts::{
-    bind_sources, binds, has_guarded_files, is_for_database, is_missing_or_empty, is_of_project, is_single,
+    bind_sources, binds, has_guarded_files, has_name, is_for_database, is_missing_or_empty, is_of_project, is_single,
     written_sources,
 };
 use super::draft::{AppDraft, paths_within};
-use super::mounts::container_path;
 use super::tree::Tree;
 use super::values::is_set;
 
@@ -118,11 +116,10 @@ impl ProjectFolders {
     fn is_private_to_others(&self, outer: &Path, inner: &Path, target: &Path, image: Option<&str>) -> bool {
         let is_private = |other: &FolderMount| {
             let is_other_program = other.image.as_deref().is_some_and(|theirs| Some(theirs) != image);
-            let names = [inner.file_name(), other.target.file_name()];
-            let is_served = names.into_iter().flatten().any(|name| is_among(name, SERVED_NAMES));
+            let is_served = has_name(inner, SERVED_NAMES) || has_name(&other.target, SERVED_NAMES);
             let is_state = is_for_database(inner, &other.target.to_string_lossy())
                 || (is_other_program && !is_read_only(&other.mount) && !is_served);
-            let is_configuration = other.target.iter().any(|name| is_among(name, CONFIGURATION_NAMES));
+            let is_configuration = other.target.iter().any(|name| has_name(name, CONFIGURATION_NAMES));
             other.target != target && (is_state || is_configuration)
         };
         let has_code = self.root.starts_with(outer) || self.build_contexts.contains(outer);
@@ -130,16 +127,12 @@ impl ProjectFolders {
     }
 }
 
-fn is_among(name: &OsStr, names: &str) -> bool {
-    names.split(' ').any(|known| name == known)
-}
-
 fn is_read_only(mount: &Tree) -> bool {
     matches!(is_set(mount, "read_only"), Ok(true))
 }
 
 fn target_of(mount: &Tree) -> Option<PathBuf> {
-    mount.scalar_at("target").map(|path| PathBuf::from(container_path(path)))
+    super::mounts::target(mount).map(PathBuf::from)
 }
 
 fn build_context(service: &Tree) -> Option<PathBuf> {
