@@ -1,7 +1,7 @@
 //! Asynchronous access to one end of a pipe or a terminal.
 
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
@@ -54,7 +54,7 @@ impl AsyncPipe {
     deprecated,
     reason = "the replacement is unsafe; this descriptor lives as long as the registration that owns it"
 )]
-pub(crate) fn registered(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub(crate) fn registered<T: AsRawFd>(fd: T) -> io::Result<AsyncFd<T>> {
     AsyncFd::new(fd)
 }
 

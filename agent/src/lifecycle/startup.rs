@@ -206,6 +206,7 @@ impl Components {
         leader: watch::Receiver<Option<Channel>>,
     ) -> Arc<ReplicaMounts> {
         self.spawn_until_closing(volumes.clone().measure_periodically());
+        self.spawn_until_closing(volumes.clone().watch_layers());
         self.spawn_until_closing(volumes.clone().limit_layers_periodically(self.state_dir.runtime()));
         let mounts = Arc::new(ReplicaMounts {
             secrets: SecretCache::new(leader),

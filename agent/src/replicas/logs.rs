@@ -15,6 +15,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use tokio::io::unix::AsyncFd;
 
 use super::containers::ContainerRuntime;
+use crate::calls::registered;
 use crate::wire::convert::InvalidMessage;
 
 /// Bytes read at a time, and so the largest chunk.
@@ -235,14 +236,6 @@ impl LogGrowth {
             }
         }
     }
-}
-
-#[allow(
-    deprecated,
-    reason = "the replacement is unsafe; this descriptor lives as long as the registration that owns it"
-)]
-fn registered(watch: InotifyFd) -> io::Result<AsyncFd<InotifyFd>> {
-    AsyncFd::new(watch)
 }
 
 #[cfg(test)]

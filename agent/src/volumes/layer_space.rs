@@ -147,7 +147,7 @@ impl VolumeStore {
 }
 
 /// A layer's replica can end at any moment, and its successor renames the file.
-fn unless_unmounted<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(super) fn unless_unmounted<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),

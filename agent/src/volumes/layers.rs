@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::{fs, io};
 
 use bellows_agent_core::{AppId, Bytes, ReplicaId, SpecDigest};
 use bellows_proto::types::AppSpec;
 use bellows_runtime::volume::{self, OpenVolume, UnmountedVolume};
-use bellows_types::volume::{HeldLayer, StoredLayer};
+use bellows_types::volume::{HeldLayer, LayerContent, StoredLayer};
 use tempfile::NamedTempFile;
 
 use super::changes::FIRST_BLOCK;
@@ -35,6 +36,9 @@ pub(crate) struct ClaimedLayer {
     /// The replica that had it before, whose mounts may still exist.
     pub(crate) predecessor: Option<ReplicaId>,
     pub(super) condition: LayerCondition,
+    pub(super) spec: Arc<bellows_types::AppSpec>,
+    /// `None` until it has been searched.
+    pub(super) content: Option<LayerContent>,
 }
 
 /// The layer of a replica that runs without it, because an earlier release has started its container.
@@ -53,7 +57,7 @@ impl VolumeStore {
         app: AppId,
         spec: &AppSpec,
     ) -> Result<Option<ClaimedLayer>, VolumeError> {
-        let Some(layer) = layer_of(app, spec)? else { return Ok(None) };
+        let Some((layer, converted)) = layer_of(app, spec)? else { return Ok(None) };
         let mut state = self.state();
         let is_free = |name: &HeldLayer| name.last == replica || !state.layer_users.contains_key(&name.last);
         let free = self.stored_layers()?.into_iter().filter(|name| name.layer == layer && is_free(name));
@@ -66,7 +70,9 @@ impl VolumeStore {
         let predecessor = taken.map(|old| old.last);
         // A restart in place keeps the mount.
         let condition = state.layer_users.get(&replica).map(|layer| layer.condition).unwrap_or_default();
-        let claimed = ClaimedLayer { app, file, image: own_manifest(spec).to_owned(), predecessor, condition };
+        let image = own_manifest(spec).to_owned();
+        let claimed =
+            ClaimedLayer { app, file, image, predecessor, condition, spec: Arc::new(converted), content: None };
         state.layer_users.insert(replica, claimed.clone());
         drop(state);
 
@@ -254,13 +260,13 @@ impl VolumeStore {
     }
 }
 
-fn layer_of(app: AppId, spec: &AppSpec) -> Result<Option<StoredLayer>, VolumeError> {
+fn layer_of(app: AppId, spec: &AppSpec) -> Result<Option<(StoredLayer, bellows_types::AppSpec)>, VolumeError> {
     // Other launches do not pay for the conversion.
     if spec.like_docker.is_none() {
         return Ok(None);
     }
-    let part = bellows_types::AppSpec::try_from(spec.clone())?.layer_spec();
-    Ok(part.map(|part| StoredLayer { app, digest: part.digest() }))
+    let spec = bellows_types::AppSpec::try_from(spec.clone())?;
+    Ok(spec.layer_spec().map(|part| (StoredLayer { app, digest: part.digest() }, spec)))
 }
 
 fn parse_name(name: &str) -> Option<HeldLayer> {

@@ -21,6 +21,7 @@ mod error;
 mod export;
 mod file_lock;
 mod file_name;
+mod layer_contents;
 mod layer_space;
 mod layers;
 mod repairs;

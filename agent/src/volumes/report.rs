@@ -118,6 +118,11 @@ impl VolumeStore {
             layer_bytes: self.layer_bytes(&layers)?,
             layers,
             unstored: state.unused_layers.iter().filter(|(_, layer)| !layer.is_current).map(|(id, _)| *id).collect(),
+            layer_contents: state
+                .layer_users
+                .iter()
+                .filter_map(|(id, layer)| Some((*id, layer.content.clone()?)))
+                .collect(),
             room: self.room()?,
             problem: volume::missing_requirement(),
         })
@@ -166,6 +171,7 @@ fn differs_noticeably(old: &VolumeReport, new: &VolumeReport) -> bool {
     old.problem != new.problem
         || old.layers != new.layers
         || old.unstored != new.unstored
+        || old.layer_contents != new.layer_contents
         || old.layer_bytes.values().zip(new.layer_bytes.values()).any(|(old, new)| space_differs(*old, *new))
         || space_differs(old.room, new.room)
         || (old.room.0 == 0) != (new.room.0 == 0)

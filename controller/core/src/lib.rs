@@ -36,6 +36,7 @@ pub mod limits;
 pub mod model;
 mod operations;
 pub mod orphans;
+pub mod own_layer;
 mod ownership;
 mod pairs;
 pub mod placement;

@@ -2,9 +2,9 @@
 
 use std::str::FromStr;
 
-use bellows_core::model::runs::{AppRuns, RunChange, RunPlacement, RunRecord, RunResult, RunStart, RunStep};
+use bellows_core::model::runs::{AppRuns, OwnLayer, RunChange, RunPlacement, RunRecord, RunResult, RunStart, RunStep};
 use bellows_proto::log as wire;
-use bellows_types::wire::{InvalidField, convert_all, convert_each, convert_required, required};
+use bellows_types::wire::{InvalidField, convert_each, convert_required, required};
 use bellows_types::{AppId, NodeId, RevisionNumber, Timestamp};
 use wire::run_change::Step;
 
@@ -32,7 +32,7 @@ pub(super) fn run_change_to_log(RunChange { subject, step }: &RunChange) -> wire
         RunStep::DataOpened(revision) => Step::DataOpened(revision.0),
         RunStep::ServiceExited(ended) => Step::ServiceExited(terminated_to_log(ended)),
         RunStep::SetStopped(is_stopped) => Step::SetStopped(*is_stopped),
-        RunStep::StandsIn(first) => Step::StandsIn((*first).into()),
+        RunStep::UsesLayer(own) => Step::UsesLayer(own_layer_to_log(own)),
     };
     wire::RunChange { subject: subject.0, step: Some(step) }
 }
@@ -55,7 +55,7 @@ pub(super) fn run_change_from_log(change: wire::RunChange) -> Result<Box<RunChan
         Step::DataOpened(revision) => RunStep::DataOpened(RevisionNumber(revision)),
         Step::ServiceExited(ended) => RunStep::ServiceExited(terminated_from_log(ended)?),
         Step::SetStopped(is_stopped) => RunStep::SetStopped(is_stopped),
-        Step::StandsIn(first) => RunStep::StandsIn(convert_required("stands_in", Some(first))?),
+        Step::UsesLayer(own) => RunStep::UsesLayer(own_layer_from_log(own)?),
     };
     Ok(Box::new(RunChange { subject: AppId(change.subject), step }))
 }
@@ -74,7 +74,7 @@ pub(super) fn runs_to_log(runs: &AppRuns) -> Option<wire::AppRuns> {
         stopped: runs.is_stopped,
         last_exit: runs.last_exit.as_deref().map(terminated_to_log),
         exited: runs.has_exited,
-        stand_ins: runs.stand_ins.iter().copied().map(Into::into).collect(),
+        own_layer: runs.own_layer.as_deref().map(own_layer_to_log),
         skipped_since_unix_ms: runs.skipped.as_ref().map(|(since, _)| since.0),
         skip_cause: runs.skipped.as_ref().map(|(_, cause)| cause.clone()).unwrap_or_default(),
         succeeded_unix_ms: runs.succeeded_at.map(|at| at.0),
@@ -97,8 +97,16 @@ pub(super) fn runs_from_log(runs: wire::AppRuns) -> Result<AppRuns> {
         is_stopped: runs.stopped,
         last_exit: runs.last_exit.map(terminated_from_log).transpose()?.map(Box::new),
         has_exited: runs.exited,
-        stand_ins: convert_all("stand_ins", runs.stand_ins)?,
+        own_layer: runs.own_layer.map(own_layer_from_log).transpose()?.map(Box::new),
     })
+}
+
+fn own_layer_to_log(own: &OwnLayer) -> wire::OwnLayer {
+    wire::OwnLayer { file: Some(own.file.into()), node: own.node.0, written: (&own.content).into() }
+}
+
+fn own_layer_from_log(own: wire::OwnLayer) -> Result<OwnLayer> {
+    Ok(OwnLayer { file: convert_required("file", own.file)?, node: NodeId(own.node), content: own.written.into() })
 }
 
 pub(super) fn run_to_log(run: &RunRecord) -> wire::Run {

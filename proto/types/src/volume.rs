@@ -90,6 +90,39 @@ pub struct VolumeReport {
     /// The disk space of each app's largest file in `layers`.
     #[serde(default)]
     pub layer_bytes: BTreeMap<AppId, Bytes>,
+    /// What running replicas have in their files of `layers`. One that has only just started is missing.
+    #[serde(default)]
+    pub layer_contents: Vec<(ReplicaId, LayerContent)>,
+}
+
+/// Whether a stored layer has files that its service would miss. See [`crate::AppSpec::may_lose`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LayerContent {
+    Blank,
+    /// The path of one such file.
+    Written(String),
+}
+
+impl LayerContent {
+    /// A layer that cannot be searched counts as written.
+    pub fn unknown() -> Self {
+        Self::Written("/".to_owned())
+    }
+}
+
+impl From<Option<String>> for LayerContent {
+    fn from(written: Option<String>) -> Self {
+        written.map_or(Self::Blank, Self::Written)
+    }
+}
+
+impl From<&LayerContent> for Option<String> {
+    fn from(content: &LayerContent) -> Self {
+        match content {
+            LayerContent::Blank => None,
+            LayerContent::Written(path) => Some(path.clone()),
+        }
+    }
 }
 
 /// The writable layers that a node keeps for one template of a service that follows Docker.
@@ -113,9 +146,12 @@ pub struct HeldLayer {
 }
 
 impl HeldLayer {
+    /// The rank of a file that its service has gone on without. It is kept until an operator decides.
+    pub const SET_ASIDE: u32 = 0;
+
     /// Returns the name of an empty file.
     pub fn new(layer: StoredLayer, replica: ReplicaId) -> Self {
-        Self { layer, first: replica, last: replica, rank: 0 }
+        Self { layer, first: replica, last: replica, rank: Self::SET_ASIDE + 1 }
     }
 
     /// The service uses the file with the highest precedence: the newest state of the oldest one, unless one is adopted.
@@ -164,13 +200,13 @@ mod wire {
     use proto::VolumeOperation;
 
     use super::{
-        HeldLayer, HeldVolume, StoppedFolder, StoredLayer, VolumeAction, VolumeFileState, VolumeLabel, VolumeReport,
-        VolumeUsage,
+        HeldLayer, HeldVolume, LayerContent, StoppedFolder, StoredLayer, VolumeAction, VolumeFileState, VolumeLabel,
+        VolumeReport, VolumeUsage,
     };
     use crate::app::bounds::is_name;
-    use crate::ids::{AppId, SpecDigest, VolumeGeneration, VolumeId};
+    use crate::ids::{AppId, ReplicaId, SpecDigest, VolumeGeneration, VolumeId};
     use crate::units::Bytes;
-    use crate::wire::{InvalidField, convert_all, convert_required, truncated};
+    use crate::wire::{InvalidField, convert_all, convert_each, convert_required, truncated};
 
     fn label(tenant: &str, name: &str, id: u64, generation: u64) -> Result<VolumeLabel, InvalidField> {
         if !is_name(tenant) || !is_name(name) {
@@ -295,6 +331,10 @@ mod wire {
 
     impl From<&VolumeReport> for proto::NodeVolumes {
         fn from(report: &VolumeReport) -> Self {
+            let content = |(replica, content): &(ReplicaId, LayerContent)| proto::LayerContent {
+                replica: Some((*replica).into()),
+                written: content.into(),
+            };
             Self {
                 files: report.files.iter().map(Into::into).collect(),
                 room_bytes: report.room.0,
@@ -302,6 +342,7 @@ mod wire {
                 layers: report.layers.iter().copied().map(Into::into).collect(),
                 unstored: report.unstored.iter().copied().map(Into::into).collect(),
                 layer_bytes: report.layer_bytes.iter().map(|(app, bytes)| (app.0, bytes.0)).collect(),
+                layer_contents: report.layer_contents.iter().map(content).collect(),
             }
         }
     }
@@ -314,8 +355,11 @@ mod wire {
             let layers = convert_all("layers", report.layers)?;
             let unstored = convert_all("unstored", report.unstored)?;
             let layer_bytes = report.layer_bytes.into_iter().map(|(app, bytes)| (AppId(app), Bytes(bytes))).collect();
+            let layer_contents = convert_each("layer_contents", report.layer_contents, |one| {
+                Ok((convert_required("replica", one.replica)?, one.written.map(truncated).into()))
+            })?;
             let room = Bytes(report.room_bytes);
-            Ok(Self { files, room, problem: problem(report.problem), layers, unstored, layer_bytes })
+            Ok(Self { files, room, problem: problem(report.problem), layers, unstored, layer_bytes, layer_contents })
         }
     }
 

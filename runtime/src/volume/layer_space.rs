@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -75,13 +76,17 @@ impl MountedLayer {
         if let Some(allocated) = self.allocated_bytes {
             return Ok(allocated.saturating_sub(journal));
         }
-        let live = rustix::fs::fstatvfs(mount_device(&self.device)?)?;
+        let live = rustix::fs::fstatvfs(self.mount()?)?;
         Ok((live.f_blocks.saturating_sub(live.f_bfree) * live.f_frsize).saturating_sub(self.pending_bytes()?))
     }
 
     /// Writes what is pending. Fails also for an earlier write that was lost.
     pub fn sync(&self) -> io::Result<()> {
-        let mount = mount_device(&self.device)?;
+        let mount = self.mount()?;
         Ok(rustix::fs::syncfs(File::open(path_of(&mount))?)?)
+    }
+
+    pub(super) fn mount(&self) -> io::Result<OwnedFd> {
+        mount_device(&self.device)
     }
 }

@@ -11,6 +11,7 @@
 //! | `source_folder`, `source_manifest`, `source_conflicts`, `source_files`, `deleted_files` | write the changes of a source folder into a volume |
 //! | `temporary`, `stored_layer` | make the file system of a writable layer on disk |
 //! | `layer_space` | keeps those within the free space of the disk |
+//! | `layer_watch` | finds out whether a container has written into its stored layer |
 //! | `stopped_root` | saves the files of a container that has ended |
 //! | `health` | measures a volume |
 
@@ -19,6 +20,7 @@ mod fill;
 mod health;
 mod hidden_files;
 mod layer_space;
+mod layer_watch;
 mod mount_points;
 mod offline;
 mod populate;
@@ -47,6 +49,7 @@ use rustix::mount::MountAttrFlags;
 
 pub use self::health::{FileSystemUsage, VolumeHealth, inspect};
 pub use self::layer_space::MountedLayer;
+pub use self::layer_watch::{LayerSearch, LayerWatcher, WatchId};
 pub(crate) use self::mount_points::renew_mount_points;
 pub use self::offline::{UnmountedVolume, format};
 pub use self::populate::writer_of;

@@ -336,10 +336,14 @@ impl Simulation {
         };
         let would_help =
             |other: &Replica| order.reason.code != "room" || (other.node == victim.node && is_alike(other));
-        // The oldest replica has the files of a service that follows Docker.
+        // The oldest replica has the files of a service that follows Docker, unless it has gone on with others.
+        let view = self.controllers[number].core.view().cluster();
+        let owner = view.zip(declared).and_then(|(view, app)| bellows_core::own_layer::owner(&view, app));
         let has_files = declared.is_some_and(|app| app.serving().spec.template.like_docker.is_some());
         let goes_by_age = has_files && order.reason.code != "room";
-        let is_better = |other: &Replica| if goes_by_age { other.id > victim.id } else { rank(other) < rank(victim) };
+        let by_age = |one: &Replica| (Some(one.id) != owner, one.id);
+        let is_better =
+            |other: &Replica| if goes_by_age { by_age(other) > by_age(victim) } else { rank(other) < rank(victim) };
         let better = others.filter(|other| in_rotation(other) && would_help(other)).find(|other| is_better(other));
         let better = better.map(|other| format!("{} ({:?})", other.id, other.observed));
         let (id, seen, reason) = (victim.id, victim.observed.clone(), order.reason.text.clone());

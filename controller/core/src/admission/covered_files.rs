@@ -16,7 +16,7 @@ use crate::context::ClusterView;
 use crate::model::command::Refusal;
 use crate::model::volumes::volume_keys;
 use crate::model::{App, with_tenant_flag};
-use crate::unused_layers::stand_in_notice;
+use crate::own_layer::awaited_node;
 
 /// Returns the new volumes of `spec`, by their keys, that belong where the service has so far written to its layer.
 pub(super) fn covering_volumes<'s>(
@@ -73,11 +73,15 @@ pub(super) fn writes_to_layer(running: &AppSpec, mount: &VolumeMount) -> bool {
     has_one_set_of_files && running.job().is_none() && !running.declares_folder(&mount.path)
 }
 
+/// Returns whether the app has a replica or a stored layer.
+pub(super) fn has_run(view: &ClusterView<'_>, app: &App) -> bool {
+    view.replicas_of(app.id).next().is_some() || view.state.volumes.layers_of(app.id).next().is_some()
+}
+
 /// Refuses to move a volume if the same program would miss files: those of the volume, or those that it has written to
 /// the new path all along, as after a mistyped path.
 pub(super) fn check_moved(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
     let Some(app) = view.model.app_named(spec).filter(|_| view.model.group.stores_new_data()) else { return Ok(()) };
-    let has_files = view.replicas_of(app.id).next().is_some() || view.state.volumes.layers_of(app.id).next().is_some();
     let running = as_running(view.model, &app.serving().spec);
     let is_new_path = |new: &VolumeMount| {
         let history = app.history();
@@ -97,7 +101,7 @@ pub(super) fn check_moved(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), 
                  would not find them. Keep it at {earlier}; for a volume at {path}, add a second one"
             )));
         }
-        if has_files && !new.no_copy && writes_to_layer(&running, new) {
+        if has_run(view, app) && !new.no_copy && writes_to_layer(&running, new) {
             return Err(Refusal::Conflict(format!(
                 "volume {name} has the files of {earlier}, and would hide what the service has written to {path}.\n  \
                  if that path was a mistake: give the volume another name, and it takes over the files in {path}\n  \
@@ -120,7 +124,7 @@ pub(super) fn check(view: &ClusterView<'_>, specs: &[&AppSpec]) -> Result<(), Re
         for (key, mount @ VolumeMount { name, path, .. }) in covering_volumes(view, app, spec) {
             let has_files = view.state.volumes.layers_of(app.id).next().is_some();
             let problem = match node_of_oldest_replica(view, app)? {
-                Some(_) if stand_in_notice(view, app).is_some() => format!(
+                _ if awaited_node(view, app.id, &app.serving().spec).is_some() => format!(
                     "the new volume {name} would hide what the service has written to {path}, because the node \
                      with its files is lost. Wait for that node, or give its files up with `bellows node rm`"
                 ),

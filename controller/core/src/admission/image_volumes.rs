@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, OnNewImage, VolumeMount, is_within};
+use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, OnNewImage, TEMPORARY_FOLDERS, VolumeMount, is_within};
 use bellows_types::app::names::{dashed, shortened};
 use bellows_types::{AppSpec, Bytes, NodeId, ReplicaId, RevisionNumber};
 
@@ -14,9 +14,6 @@ use crate::model::volumes::{UnsavedFolder, key_in_command, volume_keys};
 use crate::model::{App, Model, object_key};
 use crate::request::ImageVolumeNames;
 use crate::state::replica::{PlacementRecord, Replica};
-
-/// Images declare these only to get a fast or writable folder. A volume would cost them their rolling releases.
-const TEMPORARY_FOLDERS: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/var/run"];
 
 /// Gives a service with at most one replica its volumes, and refuses a larger one that does not declare these folders.
 ///

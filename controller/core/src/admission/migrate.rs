@@ -21,6 +21,7 @@ use crate::context::ClusterView;
 use crate::model::command::{Change, KeptFiles, NodeState, Outcome, OverrideRequest, Refusal};
 use crate::model::volumes::{UnsavedFolder, volume_keys};
 use crate::model::{App, split_key};
+use crate::own_layer::awaited_node;
 use crate::request::{AppRequest, ImageFacts, Request};
 
 /// Enough to start an app whose volume cannot get its size yet.
@@ -213,6 +214,9 @@ fn place_volumes(view: &ClusterView<'_>, app: &App, spec: &AppSpec) -> Result<BT
     // After the restore of an older backup, a node has the volume already. No replica starts until it is adopted.
     if new.is_empty() || new.iter().any(|key| view.state.volumes.active_files(key).next().is_some()) {
         return Ok(BTreeMap::new());
+    }
+    if let Some(node) = awaited_node(view, app.id, &app.current.spec) {
+        return Err(Refusal::Conflict(format!("{} is lost, and may have its files", view.node_name(node))));
     }
     if let Some(node) = node_of_oldest_replica(view, app)? {
         return Ok(new.into_iter().map(|key| (key, node)).collect());

@@ -15,6 +15,7 @@ use crate::model::command::{AdoptedRevision, Change, Refusal};
 use crate::model::route_index::RouteOwners;
 use crate::model::volumes::{VolumeRecord, restore_command, volume_keys};
 use crate::orphans::{Orphan, OrphanKind, OrphanSubject};
+use crate::own_layer::first_file;
 use crate::state::replica::Replica;
 use crate::task::Task;
 
@@ -66,8 +67,9 @@ pub(super) fn adopt(ctx: &AdmissionContext<'_>, orphan: &Orphan<'_>) -> Result<A
 
 fn adopt_layer(view: &ClusterView<'_>, node: NodeId, file: HeldLayer) -> Result<AdmittedRequest, Refusal> {
     require_connected(view, node)?;
-    let highest = view.state.volumes.files_of_layer(file.layer).map(|(other, _)| other.rank).max();
-    let layer = HeldLayer { rank: highest.unwrap_or(0).saturating_add(1), ..file };
+    // A replica may have a new file that its node has yet to report.
+    let highest = first_file(view, file.layer, |_| true).map_or(0, |(own, _)| own.rank).max(HeldLayer::SET_ASIDE + 1);
+    let layer = HeldLayer { rank: highest.saturating_add(1), ..file };
     let notice = "a service that runs is restarted with these files, and `bellows orphan ls` keeps its present ones";
     let action = AdmittedAction::ChangeLayer(Task::RankLayer { node, layer });
     Ok(AdmittedRequest { notices: vec![notice.to_owned()], ..action.into() })

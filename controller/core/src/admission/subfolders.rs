@@ -8,7 +8,7 @@ use bellows_types::app::mounts::{OnNewImage, VolumeMount, is_within};
 use bellows_types::app::names::{dashed, shortened};
 use bellows_types::{AppId, AppSpec, Timestamp};
 
-use super::covered_files::writes_to_layer;
+use super::covered_files::{has_run, writes_to_layer};
 use super::folder_volumes::{has_mount_at, is_for_folder};
 use super::image_volumes::{fill_command, node_flag};
 use super::nested_volumes::{AFTER_REMOVAL, may_have_data};
@@ -81,11 +81,9 @@ fn writers_of<'a>(view: &ClusterView<'a>, spec: &AppSpec, folder: &'a VolumeMoun
     writers.sort_by_key(|writer| writer.spec.job().is_some());
 
     // The volume of a build context takes over what the service has written to its own files.
-    let has_run =
-        |app: &&App| view.replicas_of(app.id).next().is_some() || view.state.volumes.layers_of(app.id).next().is_some();
     let is_taken_over =
         |app: &&App| folder.on_new_image == OnNewImage::Update && writes_to_layer(&app.current.spec, folder);
-    let own = model.app_named(spec).filter(is_taken_over).filter(has_run);
+    let own = model.app_named(spec).filter(is_taken_over).filter(|app| has_run(view, app));
     writers.extend(own.map(|app| FolderWriter { spec: &app.current.spec, app: Some(app), mount: folder }));
     if writers.is_empty() {
         let removed = model.removed_services.iter().rev().filter(|old| old.tenant == spec.tenant);

@@ -17,6 +17,7 @@ pub fn reported(ctx: &mut LeaderContext<'_>, node: NodeId, report: Option<Volume
     }
     let moves = ctx.state.volumes.layer_moves.iter();
     ctx.state.to_plan.extend(moves.filter(|(_, moving)| moving.to == node).map(|(app, _)| *app));
+    crate::plan::layers::record_own_layers(ctx, node);
 }
 
 /// A session has begun, so steps that waited for this node are possible.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use bellows_types::app::{Overlap, RunLimits};
+use bellows_types::volume::{HeldLayer, LayerContent};
 use bellows_types::{AppId, AppSpec, Fence, NodeId, ReplicaId, RevisionNumber, Timestamp};
 use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
@@ -17,8 +18,6 @@ use super::{App, Model, Revision, TerminatedReplica};
 pub const MAX_ACTIVE_RUNS: usize = 32;
 /// For each app.
 pub const MAX_ENDED_RUNS: usize = 50;
-/// For each app.
-pub const MAX_STAND_INS: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunRecord {
@@ -113,9 +112,16 @@ pub struct AppRuns {
     /// The service has no replica because of `last_exit`, until it is started or gets another program.
     #[serde(default)]
     pub has_exited: bool,
-    /// The first replicas of the stored layers that have stood in for the service's own, oldest first.
     #[serde(default)]
-    pub stand_ins: Vec<ReplicaId>,
+    pub own_layer: Option<Box<OwnLayer>>,
+}
+
+/// Where a service that follows Docker has its files outside volumes. A lost node cannot tell a new leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnLayer {
+    pub file: HeldLayer,
+    pub node: NodeId,
+    pub content: LayerContent,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,8 +151,7 @@ pub enum RunStep {
     ServiceExited(TerminatedReplica),
     /// An operator stops the app, or starts it again.
     SetStopped(bool),
-    /// The stored layer that was created for this replica stands in for the service's own.
-    StandsIn(ReplicaId),
+    UsesLayer(OwnLayer),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,18 +1,17 @@
 //! Returns a service that follows Docker to the node of its stored layer.
 //!
-//! Unlike a volume, a layer does not pin the service. `plan::layer_moves` takes it along. While its node is lost, a
-//! replica with an empty file stands in.
+//! Unlike a volume, a layer does not pin the service. `plan::layer_moves` takes it along.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use bellows_types::app::{Constraint, ConstraintOperator};
-use bellows_types::volume::{HeldLayer, StoredLayer};
 use bellows_types::{AppId, AppSpec, Bytes, NodeId};
 
 use super::filters::out_of_service;
 use crate::context::ClusterView;
 use crate::model::{App, Revision};
+use crate::own_layer::{awaited_node, first_file, layer_of, precedence};
 use crate::state::rejections::{Filter, NODE_WITH_FILES};
 use crate::state::replica::Replica;
 use crate::state::volumes::{LayerMove, LayerMoveStage};
@@ -33,38 +32,24 @@ pub fn with_files<'s>(
 
 /// Returns the node of the service's files, if its only replica can start there. Volumes choose the node themselves.
 pub fn node_with_files(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Option<NodeId> {
-    if spec.template.like_docker.is_none() || view.model.volume_node(spec).is_some() {
+    if view.model.volume_node(spec).is_some() {
         return None;
     }
-    match node_of_layer(view, app, spec) {
-        Some(node) => is_usable(view, node, spec).then_some(node),
-        None => awaited_node(view, app, spec),
-    }
-}
-
-/// Returns the lost node with the files of a service that was not running there. Its start waits until that node
-/// is back or removed: it is no outage that needs a stand-in.
-fn awaited_node(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Option<NodeId> {
-    let layer = layer_of(view, app, spec).filter(|_| view.wanted(app) <= 1)?;
-    if view.replicas_of(app).any(|(_, replica)| view.is_gone(replica.node)) {
-        return None;
-    }
-    first_file(view, layer, |_| true).map(|(_, node)| node)
+    awaited_node(view, app, spec).or_else(|| node_of_layer(view, app, spec).filter(|node| is_usable(view, *node, spec)))
 }
 
 /// Returns where the files are that the next replica gets, unless the service has several replicas.
 pub fn node_of_layer(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Option<NodeId> {
-    if spec.template.like_docker.is_none() || view.wanted(app) > 1 {
+    if spec.template.like_docker.is_none() || view.wanted(app) > 1 || awaited_node(view, app, spec).is_some() {
         return None;
     }
     let layer = layer_of(view, app, spec)?;
     // A replica is known before its node reports the layer.
     let user = users_of_layer(view, app, spec).max_by_key(|replica| replica.id).map(|replica| replica.node);
-    let files = view.state.volumes.files_of_layer(layer).filter(|(_, node)| !view.is_gone(*node));
+    let Some((own, home)) = first_file(view, layer, |node| !view.is_gone(node)) else { return user };
     // After a copy, two nodes have the same file.
-    let rank =
-        |&(file, node): &(HeldLayer, NodeId)| (file.precedence(), Some(node) == user, is_usable(view, node, spec));
-    files.max_by_key(rank).map(|(_, node)| node).or(user)
+    let copies = view.state.volumes.files_of_layer(layer).filter(|(file, node)| *file == own && !view.is_gone(*node));
+    copies.map(|(_, node)| node).max_by_key(|node| (Some(*node) == user, is_usable(view, *node, spec))).or(Some(home))
 }
 
 /// Returns the size of the files that the next replica gets, if it cannot run on their node.
@@ -92,22 +77,13 @@ pub fn has_room_for_files(view: &ClusterView<'_>, node: NodeId, app: AppId, byte
     volumes.disk(node).is_none_or(|disk| disk.room >= needed)
 }
 
-/// Returns the layer's file with the highest precedence on these nodes.
-pub fn first_file(
-    view: &ClusterView<'_>,
-    layer: StoredLayer,
-    is_included: impl Fn(NodeId) -> bool,
-) -> Option<(HeldLayer, NodeId)> {
-    let files = view.state.volumes.files_of_layer(layer).filter(|(_, node)| is_included(*node));
-    files.max_by_key(|(file, _)| file.precedence())
-}
-
 /// Returns the services whose own files are on this node and on no other.
 pub fn services_with_files<'a>(view: &ClusterView<'a>, node: NodeId) -> impl Iterator<Item = &'a App> {
     let services = view.state.volumes.apps_with_layers_on(node).into_iter().filter_map(|app| view.model.apps.get(&app));
     services.filter(move |app| {
         let Some(layer) = layer_of(view, app.id, &app.serving().spec) else { return false };
-        let first = |is_here| first_file(view, layer, |at| (at == node) == is_here).map(|(file, _)| file.precedence());
+        let first =
+            |is_here| first_file(view, layer, |at| (at == node) == is_here).map(|(file, _)| precedence(view, file));
         view.wanted(app.id) <= 1 && first(true) > first(false)
     })
 }
@@ -151,8 +127,4 @@ pub fn has_layer(view: &ClusterView<'_>, replica: &Replica, spec: &AppSpec) -> b
         files.any(|(file, _)| file.last == replica.id)
     };
     view.spec_of(&replica.origin()).map_or_else(has_file, |own| own.has_layer_of(spec))
-}
-
-pub fn layer_of(view: &ClusterView<'_>, app: AppId, spec: &AppSpec) -> Option<StoredLayer> {
-    spec.layer_spec().map(|part| StoredLayer { app, digest: (view.rules.spec_digest)(&part) })
 }

@@ -8,6 +8,7 @@ use super::spread::SpreadState;
 use crate::context::ClusterView;
 use crate::ids::AppId;
 use crate::model::Revision;
+use crate::own_layer::{current_record, describe_files};
 use crate::state::classes::{ClassCache, EquivalenceClass};
 use crate::state::rejections::{Filter, RejectedNodes, Rejections};
 use bellows_types::Architecture;
@@ -121,8 +122,9 @@ impl Rejections {
         };
         if let Some(home) = node_with_files(view, app, spec).filter(|home| view.is_gone(*home)) {
             let home = view.node_name(home);
+            let files = describe_files(current_record(view, app));
             return format!(
-                "it waits for {home}, which has its files and is lost. To start without them, run `bellows node rm {home}`"
+                "it waits for {home}, which is lost and {files}. To start without them, run `bellows node rm {home}`"
             );
         }
         let nodes = count(self.nodes(), "node", "nodes");

@@ -3,16 +3,18 @@
 use std::collections::BTreeSet;
 
 use bellows_types::order::OrderAction;
-use bellows_types::{AppId, Millis, Reason};
+use bellows_types::volume::HeldLayer;
+use bellows_types::{AppId, Millis, NodeId, Reason};
 
 use super::{layer_moves, replacements, runs};
 use crate::context::{ClusterView, LeaderContext};
 use crate::model::runs::RunStep;
 use crate::model::{App, Revision};
+use crate::own_layer::{due_record, is_superseded};
 use crate::placement::layers::{has_layer, node_with_files};
 use crate::state::replica::Replica;
 use crate::task::Task;
-use crate::unused_layers::{LayerReturn, due_return, is_unneeded, unrecorded_stand_in};
+use crate::unused_layers::{LayerReturn, due_return, is_unneeded};
 
 /// A deletion that has failed is repeated after this time.
 const SWEEP_INTERVAL: Millis = Millis(5_000);
@@ -33,10 +35,13 @@ pub fn awaits_files(view: &ClusterView<'_>, declared: &App, revision: &Revision)
     view.replicas_of(declared.id).any(|(_, replica)| leaves_files(replica))
 }
 
-/// Records a replica that runs, or is about to, with other files than the service's own.
-pub fn record_stand_in(ctx: &mut LeaderContext<'_>, declared: &App) {
-    if let Some(first) = unrecorded_stand_in(&ctx.view(), declared) {
-        runs::propose(ctx, declared.id, RunStep::StandsIn(first));
+/// Records which files the services with a stored layer on this node use.
+pub fn record_own_layers(ctx: &mut LeaderContext<'_>, node: NodeId) {
+    let apps = ctx.state.volumes.apps_with_layers_on(node);
+    for declared in apps.iter().filter_map(|app| ctx.model.apps.get(app)) {
+        if let Some(own) = due_record(&ctx.view(), declared) {
+            runs::propose(ctx, declared.id, RunStep::UsesLayer(own));
+        }
     }
 }
 
@@ -48,6 +53,7 @@ pub fn sweep(ctx: &mut LeaderContext<'_>) {
     ctx.state.volumes.layer_sweep_due = ctx.now + SWEEP_INTERVAL;
     if ctx.state.has_quorum {
         hold_unsaved_files(ctx);
+        ctx.model.nodes.keys().for_each(|node| record_own_layers(ctx, *node));
     }
     let view = ctx.view();
     let reachable: Vec<_> = view.state.volumes.all_layers().filter(|(_, node)| view.is_connected(*node)).collect();
@@ -62,7 +68,9 @@ pub fn sweep(ctx: &mut LeaderContext<'_>) {
             continue;
         }
         with_unused_files.insert(layer.layer.app);
-        if view.state.draining.contains(&node) {
+        if is_superseded(&view, layer) {
+            ctx.start_task(Task::RankLayer { node, layer: HeldLayer { rank: HeldLayer::SET_ASIDE, ..layer } });
+        } else if view.state.draining.contains(&node) {
             // See `start::move_stopped_files`.
             ctx.state.to_plan.insert(layer.layer.app);
         }
@@ -90,15 +98,11 @@ fn hold_unsaved_files(ctx: &mut LeaderContext<'_>) {
 /// Replaces the only replica of a service by one with the service's own files. If it cannot run on their node, they move.
 fn return_to_files(ctx: &mut LeaderContext<'_>, app: AppId) {
     let view = ctx.view();
-    let Some(LayerReturn { stand_in, home, attempt }) = due_return(&view, app) else { return };
+    let Some(LayerReturn { replica, home, attempt }) = due_return(&view, app) else { return };
     let text = format!(
         "the service returns to its files from {}, and `bellows orphan ls` keeps those of this replica",
         view.node_name(home)
     );
-    // A new leader may have learnt of the service's own files only now.
-    if let Some(declared) = ctx.model.apps.get(&app) {
-        record_stand_in(ctx, declared);
-    }
-    replacements::replace_one(ctx, stand_in, Reason::new("files_back", text));
+    replacements::replace_one(ctx, replica, Reason::new("files_back", text));
     ctx.state.apps.entry(app).or_default().returned_to = Some(attempt);
 }

@@ -8,7 +8,7 @@ use crate::effect::{EventKind, OrderAction};
 use crate::ids::{AppId, NodeId};
 use crate::input::{Activity, Lifecycle};
 use crate::model::command::NodeState;
-use crate::plan::victims::{spread_domain, spread_of, victims};
+use crate::plan::victims::{keeper_of_files, spread_domain, spread_of, victims};
 use crate::plan::{standby, trial, workers};
 use crate::rules::{RetirementCost, retirement_cost};
 use crate::state::replica::{
@@ -351,6 +351,7 @@ fn swap_for_idle(ctx: &mut LeaderContext<'_>, slot: ReplicaSlot, idle_ones: &mut
         || replica.is_standby()
         || has_lost_capacity(&view, replica)
         || replica.role != ReplicaRole::Current
+        || keeper_of_files(&view, replica.app).is_some()
     {
         return;
     }

@@ -27,7 +27,6 @@ pub(super) fn plan(ctx: &mut LeaderContext<'_>, declared: &App, most_starts: u32
     }
 
     allocate(ctx, declared.id, &decision, if is_frozen { 0 } else { most_starts });
-    super::layers::record_stand_in(ctx, declared);
     retire::retire_surplus(ctx, declared.id, decision.plan.retire_current, decision.plan.retire_outdated);
     finish(ctx, declared, features, is_frozen);
 }

@@ -9,6 +9,8 @@ use bellows_types::units::Permille;
 use super::retire::may_retire;
 use crate::context::ClusterView;
 use crate::ids::{AppId, NodeId, ReplicaId};
+use crate::model::App;
+use crate::own_layer;
 use crate::rules::RetirementCost;
 use crate::state::replica::{Replica, ReplicaRole, ReplicaSlot};
 
@@ -65,11 +67,25 @@ pub fn retirement_rank(view: &ClusterView<'_>, replica: &Replica) -> RetirementR
 /// Returns up to `count` replicas with this role, the best victim first.
 pub fn victims(view: &ClusterView<'_>, app: AppId, role: ReplicaRole, count: usize) -> Vec<ReplicaSlot> {
     let candidates = view.replicas_of(app).filter(|(_, replica)| replica.role == role && may_retire(replica));
-    // The oldest replica has the files of a service that follows Docker, and of a stored app that has yet to get a volume.
-    let has_files = view.model.apps.get(&app).is_some_and(|one| one.serving().spec.template.like_docker.is_some())
-        || view.folder_awaiting_volume(app).is_some();
-    let rank = |replica| if has_files { newest_first(replica) } else { retirement_rank(view, replica) };
+    let keeper = keeper_of_files(view, app);
+    let rank = |replica: &Replica| match keeper {
+        None => retirement_rank(view, replica),
+        Some(keeper) => {
+            RetirementRank { cost: RetirementCost::Busy((replica.id == keeper).into()), ..newest_first(replica) }
+        }
+    };
     first_victims(view, app, candidates.map(|(slot, replica)| (rank(replica), slot)).collect(), count)
+}
+
+/// Returns the replica with the files of a service that follows Docker, or of a stored app that has yet to get a volume.
+///
+/// It stays, however idle it is.
+pub fn keeper_of_files(view: &ClusterView<'_>, app: AppId) -> Option<ReplicaId> {
+    let has_files = |declared: &&App| {
+        declared.serving().spec.template.like_docker.is_some() || view.folder_awaiting_volume(app).is_some()
+    };
+    let declared = view.model.apps.get(&app).filter(has_files)?;
+    own_layer::owner(view, declared).or_else(|| view.replicas_of(app).map(|(_, replica)| replica.id).min())
 }
 
 fn newest_first(replica: &Replica) -> RetirementRank {

@@ -1,7 +1,7 @@
 //! The state of volumes, and which secrets a node may read.
 
 use bellows_types::app::mounts::{DEFAULT_VOLUME_BYTES, VolumeMount};
-use bellows_types::volume::VolumeUsage;
+use bellows_types::volume::{LayerContent, VolumeUsage};
 use bellows_types::{AppId, Bytes, NodeId, Reason, VolumeGeneration, VolumeId};
 
 use super::View;
@@ -9,6 +9,7 @@ use super::explain::Answer;
 use crate::admission::image_volumes::is_added;
 use crate::model::volumes::{VolumeRecord, volume_keys};
 use crate::model::{App, Revision, split_key};
+use crate::own_layer::{current_record, describe_files};
 use crate::plan::layer_moves;
 use crate::state::replica::OwnershipStatus;
 
@@ -129,7 +130,7 @@ impl View<'_> {
 
     pub(super) fn explain_volumes(&self, app: &App) -> Option<Answer> {
         let (spec, cluster) = (&app.serving().spec, self.cluster()?);
-        let node = self.model().volume_node(spec)?;
+        let Some(node) = self.model().volume_node(spec) else { return self.explain_layer(app) };
         let name = self.node_name(node);
         let answer = match self.volume_reason(app) {
             Some(reason) => reason.text,
@@ -144,5 +145,15 @@ impl View<'_> {
             format!("volume {}: {}, generation {}{used}", split_key(key).1, volume.size, volume.generation)
         };
         Some(Answer::new("Where is the data?", answer, self.model().volumes_of(spec).map(fact).collect()))
+    }
+
+    fn explain_layer(&self, app: &App) -> Option<Answer> {
+        let own = current_record(&self.cluster()?, app.id).filter(|_| app.wanted <= 1)?;
+        let name = self.node_name(own.node);
+        let answer = match own.content {
+            LayerContent::Blank => format!("it has no files outside volumes, so it is replaced if {name} is lost"),
+            _ => format!("{name} {}. The service waits for that node if it is lost", describe_files(Some(own))),
+        };
+        Some(Answer::new("Where is the data?", answer, Vec::new()))
     }
 }

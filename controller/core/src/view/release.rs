@@ -8,7 +8,7 @@ use crate::placement::succession;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashDelay;
 use crate::state::replica::{Replica, ReplicaRole};
-use crate::unused_layers::{return_notice, stand_in_notice};
+use crate::unused_layers::set_aside_notice;
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
 use bellows_types::{ExitStatus, Timestamp};
@@ -92,10 +92,7 @@ impl View<'_> {
 
     /// Reports a problem that a replica has although it runs, such as a full file system.
     pub(super) fn warning(&self, app: AppId) -> Option<Reason> {
-        self.reported_warning(app).or_else(|| {
-            let (view, declared) = (self.cluster()?, self.model().apps.get(&app)?);
-            stand_in_notice(&view, declared).or_else(|| return_notice(&view, declared))
-        })
+        self.reported_warning(app).or_else(|| set_aside_notice(&self.cluster()?, self.model().apps.get(&app)?))
     }
 
     fn reported_warning(&self, app: AppId) -> Option<Reason> {

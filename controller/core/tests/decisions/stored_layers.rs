@@ -1,5 +1,6 @@
 //! A service that follows Docker returns to its files, which are deleted only when no replica will use them again.
 
+mod lost_nodes;
 mod moves;
 
 use bellows_core::Config;
@@ -12,7 +13,7 @@ use bellows_types::app::mounts::{FileMount, VolumeMount};
 use bellows_types::app::{Constraint, ConstraintOperator};
 use bellows_types::feature_level::LATEST;
 use bellows_types::report::ShutdownProgress;
-use bellows_types::volume::{HeldLayer, StoredLayer};
+use bellows_types::volume::{HeldLayer, LayerContent, StoredLayer};
 use bellows_types::{AppSpec, Bytes, Millis, NodeId};
 
 use crate::restored::restore;
@@ -276,7 +277,7 @@ fn a_stopped_service_that_a_restored_backup_lacks_can_adopt_its_files_when_it_is
     deploy(&mut cluster, apply(service()));
     cluster.accept(Request::AdoptOrphan { id: "release/default/blog".to_owned() });
     let Some((_, Task::RankLayer { layer: adopted, .. })) = cluster.tasks.pop_first() else { panic!("no call") };
-    assert_eq!(adopted, HeldLayer { layer: StoredLayer { app: cluster.app("blog"), ..layer }, rank: 1, ..file });
+    assert_eq!(adopted, HeldLayer { layer: StoredLayer { app: cluster.app("blog"), ..layer }, rank: 2, ..file });
 }
 
 #[test]

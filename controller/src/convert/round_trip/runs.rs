@@ -8,6 +8,7 @@ use bellows_types::app::{
     AppKind, Autoscaling, BeforeRelease, CanaryStep, JobSchedule, JobSpec, Overlap, ReleaseRules, RunLimits,
     RunOptions, Scale,
 };
+use bellows_types::volume::{HeldLayer, StoredLayer};
 use bellows_types::{AppId, AppSpec, Millis, Permille, RevisionNumber, Timestamp};
 use proptest::collection::vec;
 use proptest::option::of;
@@ -69,6 +70,14 @@ fn result() -> impl Strategy<Value = RunResult> {
         .prop_map(|(outcome, cause)| RunResult { outcome, cause })
 }
 
+fn own_layer() -> impl Strategy<Value = OwnLayer> {
+    (gone(), any::<(u32, [u8; 32], u32)>(), of(text())).prop_map(|(ended, (app, digest, node), written)| OwnLayer {
+        file: HeldLayer::new(StoredLayer { app: AppId(app), digest: bellows_types::SpecDigest(digest) }, ended.id),
+        node: bellows_types::NodeId(node),
+        content: written.into(),
+    })
+}
+
 fn placement() -> impl Strategy<Value = RunPlacement> {
     gone().prop_map(|replica| RunPlacement { replica: replica.id, node: replica.node })
 }
@@ -97,7 +106,7 @@ pub(super) fn change() -> impl Strategy<Value = Change> {
         Just(RunStep::Stopped),
         any::<bool>().prop_map(RunStep::SetStopped),
         gone().prop_map(RunStep::ServiceExited),
-        gone().prop_map(|ended| RunStep::StandsIn(ended.id)),
+        own_layer().prop_map(RunStep::UsesLayer),
         (time(), text()).prop_map(|(scheduled, cause)| RunStep::Skip { scheduled, cause }),
         any::<u32>().prop_map(|number| RunStep::DependenciesMet(RevisionNumber(number))),
         any::<u32>().prop_map(|number| RunStep::DataOpened(RevisionNumber(number))),
@@ -144,7 +153,7 @@ fn runs() -> impl Strategy<Value = AppRuns> {
                 is_stopped: false,
                 last_exit: None,
                 has_exited: false,
-                stand_ins: Vec::new(),
+                own_layer: None,
                 succeeded_at: waits.then_some(scheduled_until),
                 skipped: (!waits).then(|| (scheduled_until, "late".to_owned())),
             }
@@ -175,8 +184,8 @@ proptest! {
     }
 
     #[test]
-    fn a_stopped_or_exited_app_is_restored(mut app in app().boxed(), exit in of(gone())) {
-        app.runs.stand_ins.extend(exit.as_ref().map(|ended| ended.id));
+    fn a_stopped_or_exited_app_is_restored(mut app in app().boxed(), exit in of(gone()), own in of(own_layer())) {
+        app.runs.own_layer = own.map(Box::new);
         app.runs = AppRuns { is_stopped: exit.is_none(), has_exited: exit.is_some(), last_exit: exit.map(Box::new), ..app.runs };
         let model = Model { apps: [(app.id, app)].into(), ..Model::default() };
         let stored = model_to_log(&model);

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::mounts::{TEMPORARY_FOLDERS, is_within};
 use super::validate::{Validator, number};
 use super::{AppKind, AppSpec, Scale, bounds};
 use crate::units::Millis;
@@ -12,6 +13,9 @@ pub const MAX_LISTED_PORTS: usize = 64;
 pub const ALL_PORTS: u16 = 0;
 /// The name and the digest by which a service's stored layer is known, if they are not those of its image.
 const LAYER_IMAGE_LABEL: &str = "bellows-layer-image";
+/// See [`AppSpec::may_lose`]. A path that is missing here only makes a service wait for its node.
+const FOLDERS_WITHOUT_DATA: [&str; 2] = ["/var/cache", "/var/log"];
+const NAMES_WITHOUT_DATA: [&str; 5] = [".ash_history", ".bash_history", ".cache", ".npm", "__pycache__"];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DockerRules {
@@ -87,6 +91,13 @@ impl AppSpec {
         let is_stored =
             template.like_docker.is_some() && template.main.limits.scratch_on_disk && template.before_release.is_none();
         is_stored.then(|| self.program())
+    }
+
+    /// Returns whether a service may go on without what its stored layer has at this path, if its node is lost.
+    pub fn may_lose(&self, path: &str) -> bool {
+        self.declares_folder(path)
+            || TEMPORARY_FOLDERS.iter().chain(&FOLDERS_WITHOUT_DATA).any(|folder| is_within(path, folder))
+            || path.split('/').any(|name| NAMES_WITHOUT_DATA.contains(&name))
     }
 
     /// Returns the part of the spec that a program's files may depend on. An entrypoint often writes its settings only once.

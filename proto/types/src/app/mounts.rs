@@ -19,6 +19,8 @@ pub const MAX_SECRET_BYTES: usize = 512 << 10;
 pub const DEFAULT_VOLUME_BYTES: u64 = 4 << 30;
 /// Each mount is a descriptor in the request to the launcher. Secrets have the same limit, counted separately.
 const MAX_MOUNTS: usize = 32;
+/// Images declare these only to get a fast or writable folder. A volume would cost them their rolling releases.
+pub const TEMPORARY_FOLDERS: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/var/run"];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mounts {

@@ -45,6 +45,7 @@ impl SimulatedDisk {
             room: self.room(),
             problem: None,
             layers: BTreeSet::from_iter(self.layers.iter().map(|file| file.name)).into_iter().collect(),
+            layer_contents: self.layers.iter().map(|file| (file.name.last, file.content())).collect(),
             ..VolumeReport::default()
         }
     }

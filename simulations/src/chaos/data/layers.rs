@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellows_agent_core::Lifecycle;
 use bellows_core::model::volumes::volume_keys;
-use bellows_core::placement::layers;
+use bellows_core::own_layer;
 use bellows_core::task::TaskResult;
-use bellows_types::volume::{HeldLayer, StoppedFolder, StoredLayer};
+use bellows_types::volume::{HeldLayer, LayerContent, StoppedFolder, StoredLayer};
 use bellows_types::{AppId, NodeId, ReplicaId, SpecDigest, Timestamp};
 
 use super::Writes;
@@ -14,11 +14,19 @@ use crate::chaos::event::{ControllerIndex, ServerIndex};
 use crate::chaos::runtime::ProcessStage;
 use crate::chaos::simulation::Simulation;
 
+const FIRST_WRITE_EVERY: u64 = 37;
+
 /// A stored layer on a server's disk.
 #[derive(Clone, Debug)]
 pub(super) struct LayerFile {
     pub(super) name: HeldLayer,
     writes: Writes,
+}
+
+impl LayerFile {
+    pub(super) fn content(&self) -> LayerContent {
+        (!self.writes.is_empty()).then(|| "/data".to_owned()).into()
+    }
 }
 
 #[derive(Default)]
@@ -83,7 +91,7 @@ impl Simulation {
         let is_declared = self.leader_view().is_some_and(|view| {
             // Only another layer replaces it, and no revision without one.
             let mut revisions = view.model.apps.get(&layer.app).into_iter().flat_map(|app| app.history());
-            revisions.find_map(|revision| layers::layer_of(&view, layer.app, &revision.spec)) == Some(layer)
+            revisions.find_map(|revision| own_layer::layer_of(&view, layer.app, &revision.spec)) == Some(layer)
         });
         self.invariants
             .require(has_later_state || !is_declared, 25, || format!("the only copy of {name:?} is deleted"));
@@ -161,7 +169,7 @@ impl Simulation {
         kept.inspect(|_| self.counts.count("volumes created from a stopped replica")).unwrap_or_default()
     }
 
-    /// Checks a start order: a service starts without its files only if the leader cannot get them.
+    /// Checks a start order: a service starts without its files only if they are given up, or the leader does not know them.
     pub(crate) fn check_return_to_layer(
         &mut self,
         leader: ControllerIndex,
@@ -182,7 +190,18 @@ impl Simulation {
             let can_copy = !view.is_gone(*home) && !view.has_previous_agent(*home) && !view.has_previous_agent(node);
             is_newest && can_copy && !known().any(|found| found == (newest, node))
         };
-        let left = self.reached_server(&view, *home).filter(is_missed);
+        let is_awaited = |home: &NodeId| {
+            let recorded = view.model.apps.get(&app).and_then(|declared| declared.runs.own_layer.as_ref());
+            view.is_gone(*home)
+                && view.model.nodes.contains_key(home)
+                && view.wanted(app) <= 1
+                && self.specs.get(&spec).is_some_and(|spec| spec.volumes().is_empty())
+                && !known().any(|(file, at)| at == node && file.first == *first)
+                && recorded.is_some_and(|own| {
+                    (own.node, own.file.first) == (*home, *first) && own.content != LayerContent::Blank
+                })
+        };
+        let left = self.reached_server(&view, *home).filter(is_missed).or(self.servers[*home].node.filter(is_awaited));
         self.invariants
             .require(left.is_none(), 25, || format!("{app} starts on {node}, but its files are on {left:?}"));
     }
@@ -209,6 +228,11 @@ impl Simulation {
             return self.invariants.violate(25, format!("the layer of {replica} has vanished"));
         };
         let (history, place) = (&mut self.data.layers, (server, file.name.first));
+        // A first write comes late, so that some services are blank when their node is lost, and some write meanwhile.
+        let is_first = file.writes.is_empty();
+        if is_first && !history.last_write.is_multiple_of(FIRST_WRITE_EVERY) {
+            return;
+        }
         // The leader has given up a replica on a lost node. It may return, but its successor's files may be the ones that stay.
         let newest = history.newest_writers.entry(layer).or_insert(replica);
         *newest = replica.max(*newest);
@@ -226,6 +250,9 @@ impl Simulation {
         file.writes.insert(history.last_write);
         expected.insert(history.last_write);
         self.invariants.require(missing == 0, 25, || format!("{replica} lacks {missing} writes of its predecessors"));
+        if is_first {
+            self.report_files(server);
+        }
     }
 
     /// Of replicas that run together, each has its own files, so only a write of the only one counts, if it serves.

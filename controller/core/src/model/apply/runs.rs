@@ -6,11 +6,11 @@ use bellows_types::app::Overlap;
 use bellows_types::reason::{EXITED, Reason};
 use bellows_types::{AppId, ExitStatus, Generation, RevisionNumber, Timestamp};
 
-use super::{Application, forget_oldest};
+use super::Application;
 use crate::effect::{Event, EventKind};
 use crate::model::command::{Outcome, Refusal};
 use crate::model::runs::{
-    AppRuns, MAX_ENDED_RUNS, MAX_STAND_INS, RunChange, RunOutcome, RunRecord, RunResult, RunStart, RunStep, RunTrigger,
+    AppRuns, MAX_ENDED_RUNS, RunChange, RunOutcome, RunRecord, RunResult, RunStart, RunStep, RunTrigger,
 };
 use crate::model::{App, TerminatedReplica};
 
@@ -34,12 +34,7 @@ impl Application<'_> {
                 runs.data_opened_by = runs.data_opened_by.max(Some(*revision));
             }
             RunStep::ServiceExited(ended) => self.record_exit(app, ended),
-            RunStep::StandsIn(first) => {
-                let stand_ins = &mut self.app_mut(app).runs.stand_ins;
-                stand_ins.retain(|known| known != first);
-                stand_ins.push(*first);
-                forget_oldest(stand_ins, MAX_STAND_INS);
-            }
+            RunStep::UsesLayer(own) => self.app_mut(app).runs.own_layer = Some(Box::new(own.clone())),
             RunStep::SetStopped(true) => return Ok(self.stop_app(app)),
             RunStep::SetStopped(false) => return Ok(self.start_app(app)),
             RunStep::Placed(placed) => {

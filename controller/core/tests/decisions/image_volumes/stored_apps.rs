@@ -60,6 +60,32 @@ fn no_command_stops_a_stored_app_before_it_can_get_its_volume() {
 }
 
 #[test]
+fn a_stored_app_waits_for_a_node_that_is_lost_before_it_has_its_volume() {
+    for has_new_leader in [false, true] {
+        let mut cluster = before_the_upgrade();
+        deploy(&mut cluster, apply(app("db", 1)));
+        let running = cluster.running(cluster.app("db"));
+        let home = cluster.core.view().locate(running[0]).expect("it runs").1;
+        cluster.agents.get_mut(&home).expect("it joined").silent = true;
+        if has_new_leader {
+            cluster.elect_leader();
+        }
+        complete(&mut cluster, "db");
+        cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+        let (app, generation) = (cluster.app("db"), cluster.generation("db"));
+        let completion = Request::CompleteStoredApp { app, generation, folders: vec!["/data".to_owned()] };
+        refuse(&mut cluster, completion, "is lost, and may have its files");
+        cluster.run(A_WHILE);
+        assert_eq!(cluster.agents.values().map(|agent| agent.replicas.len()).sum::<usize>(), 1);
+
+        cluster.wake(home);
+        cluster.run(A_WHILE);
+        complete(&mut cluster, "db");
+        assert_eq!((cluster.running(app), cluster.core.model().volumes["default/db--data"].node), (running, home));
+    }
+}
+
+#[test]
 fn a_volume_is_not_used_before_it_has_the_files_and_gets_them_from_a_removed_app() {
     let mut cluster = cluster();
     deploy(&mut cluster, apply(app("wiki", 1)));

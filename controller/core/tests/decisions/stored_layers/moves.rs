@@ -1,4 +1,4 @@
-//! The files follow their service off a node, and wait for it on a lost one.
+//! The files follow their service off a node.
 
 use super::*;
 
@@ -88,26 +88,6 @@ fn a_drain_does_not_wait_for_files_that_no_node_can_take() {
 }
 
 #[test]
-fn the_own_files_come_to_a_stand_in_if_the_service_cannot_return_to_their_node() {
-    let (mut cluster, home) = cluster();
-    cluster.agents.get_mut(&home).expect("it joined").silent = true;
-    cluster.run(A_WHILE);
-    let (&other, agent) = cluster.agents.iter().find(|(node, _)| **node != home).expect("two have joined");
-    let stand_in = *agent.replicas.keys().next().expect("it was replaced");
-    let layer = cluster.agents[&home].facts.volumes.layers[0].layer;
-    report(&mut cluster, other, HeldLayer::new(layer, stand_in));
-    drain(&mut cluster, home);
-
-    let now = cluster.core.now();
-    cluster.agents.get_mut(&home).expect("it joined").reboot(now);
-    cluster.wake(home);
-    cluster.run(A_WHILE);
-    assert_eq!(leaving(&cluster, home), 1);
-    assert_eq!(end_copy(&mut cluster, TaskResult::Done), other);
-    assert_eq!((nodes(&cluster), leaving(&cluster, home), orphans(&cluster).len()), (vec![other], 0, 1));
-}
-
-#[test]
 fn a_service_returns_to_its_files_when_the_drain_is_cancelled_during_the_copy() {
     let (mut cluster, home) = cluster();
     drain(&mut cluster, home);
@@ -115,86 +95,6 @@ fn a_service_returns_to_its_files_when_the_drain_is_cancelled_during_the_copy() 
     set_state(&mut cluster, home, NodeState::Active);
     assert_eq!((nodes(&cluster), cluster.tasks.len()), (vec![home], 0));
     assert_eq!(cluster.core.state().expect("it leads").bookings.iter().count(), 0);
-}
-
-#[test]
-fn only_a_running_service_leaves_its_files_on_a_lost_node_by_itself() {
-    for was_running in [true, false] {
-        let (mut cluster, home) = cluster();
-        deploy(&mut cluster, set_stopped(!was_running));
-        cluster.agents.get_mut(&home).expect("it joined").silent = true;
-        cluster.run(A_WHILE);
-        deploy(&mut cluster, set_stopped(false));
-        let elsewhere = |cluster: &TestCluster| nodes(cluster).iter().any(|node| *node != home);
-        assert_eq!(elsewhere(&cluster), was_running);
-        drain(&mut cluster, home);
-        assert_eq!(elsewhere(&cluster), was_running);
-        let node = cluster.core.model().node_name(home).into_owned();
-        deploy(&mut cluster, Request::RemoveNode { node });
-        assert!(elsewhere(&cluster));
-    }
-}
-
-#[test]
-fn a_service_returns_to_its_files_with_their_node_and_those_of_its_stand_in_are_kept() {
-    for has_rebooted in [false, true] {
-        let (mut cluster, home) = cluster();
-        cluster.agents.get_mut(&home).expect("it joined").silent = true;
-        cluster.run(A_WHILE);
-        let old = cluster.running(cluster.app("blog"));
-        let (&other, agent) = cluster.agents.iter().find(|(node, _)| **node != home).expect("two have joined");
-        let stand_in = *old.iter().find(|id| agent.replicas.contains_key(id)).expect("it was replaced");
-        let layer = cluster.agents[&home].facts.volumes.layers[0].layer;
-        report(&mut cluster, other, HeldLayer::new(layer, stand_in));
-        let warning = cluster.core.view().app(layer.app).and_then(|row| row.warning);
-        assert_eq!(warning.map(|why| why.code.to_string()).as_deref(), Some("stand_in"));
-        let mut with_volume = service();
-        let mount = VolumeMount { name: "db".to_owned(), path: "/db".to_owned(), ..Default::default() };
-        with_volume.add_volume(mount, Bytes(1 << 30));
-        let outcome = format!("{:?}", cluster.request(apply(with_volume)));
-        assert!(outcome.contains("the node with its files is lost"), "{outcome}");
-
-        if has_rebooted {
-            let now = cluster.core.now();
-            cluster.agents.get_mut(&home).expect("it joined").reboot(now);
-        }
-        cluster.wake(home);
-        cluster.run(A_WHILE);
-        assert_eq!((report_claim(&mut cluster), is_deleted(&cluster)), (home, false));
-        let [id] = &orphans(&cluster)[..] else { panic!("{:?}", orphans(&cluster)) };
-        assert!(id.starts_with("replaced/default/blog/") && id.ends_with(&stand_in.to_string()), "{id}");
-
-        cluster.accept(Request::AdoptOrphan { id: id.clone() });
-        let Some((_, Task::RankLayer { node, layer })) = cluster.tasks.pop_first() else { panic!("no call") };
-        report(&mut cluster, node, layer);
-        cluster.run(A_WHILE);
-        assert_eq!((report_claim(&mut cluster), is_deleted(&cluster)), (other, false));
-        cluster.accept(Request::RemoveOrphan { id: orphans(&cluster).remove(0) });
-        assert!(matches!(cluster.tasks.pop_first(), Some((_, Task::DeleteLayer { node, .. })) if node == home));
-    }
-}
-
-#[test]
-fn no_change_deletes_the_files_of_a_stand_in() {
-    let (mut cluster, home) = cluster();
-    cluster.agents.get_mut(&home).expect("it joined").silent = true;
-    cluster.run(A_WHILE);
-    let (&other, agent) = cluster.agents.iter().find(|(node, _)| **node != home).expect("two have joined");
-    let stand_in = *agent.replicas.keys().next().expect("it was replaced");
-    let layer = cluster.agents[&home].facts.volumes.layers[0].layer;
-    // The node is back before the file is reported.
-    cluster.wake(home);
-    report(&mut cluster, other, HeldLayer::new(layer, stand_in));
-    cluster.run(A_WHILE);
-    assert_eq!(report_claim(&mut cluster), home);
-    let warning = cluster.core.view().app(layer.app).and_then(|row| row.warning);
-    assert_eq!(warning.map(|why| why.code.to_string()).as_deref(), Some("stood_in"));
-
-    cluster.elect_leader();
-    deploy(&mut cluster, apply(service().with_image("next")));
-    assert!(is_deleted(&cluster));
-    assert!(cluster.tasks.values().all(|task| matches!(task, Task::DeleteLayer { node, .. } if *node == home)));
-    assert!(matches!(&orphans(&cluster)[..], [id] if id.ends_with(&stand_in.to_string())), "{:?}", orphans(&cluster));
 }
 
 #[test]
@@ -259,9 +159,9 @@ fn a_service_is_not_settled_before_it_has_its_own_files() {
     let id = cluster.running(cluster.app("blog"))[0];
     deploy(&mut cluster, Request::RestartReplica { id });
     let settled = |cluster: &TestCluster| cluster.core.view().settled(cluster.app("blog"), cluster.generation("blog"));
-    let stand_in = cluster.running(cluster.app("blog"))[0];
-    report(&mut cluster, home, HeldLayer::new(layer, stand_in));
-    while cluster.running(cluster.app("blog")).contains(&stand_in) {
+    let other = cluster.running(cluster.app("blog"))[0];
+    report(&mut cluster, home, HeldLayer::new(layer, other));
+    while cluster.running(cluster.app("blog")).contains(&other) {
         assert_ne!(settled(&cluster), Settled::Yes);
         cluster.run(Millis(100));
     }

@@ -107,10 +107,7 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
     until_prints(&cli, "shop-web", "cat /conf", "two");
     is_kept();
 
-    // The process and its agent are down at the same time. No stand-in may start if the other agent is back first.
-    let home = field(&cli.replicas("shop-web")[0], "node");
-    let other = &cli.rows(&["nodes"]).iter().map(|row| field(row, "node")).find(|node| *node != home).expect("two run");
-    cli.json(&["cordon", other]);
+    // The process and its agent are down at the same time.
     let programs = cluster.replica_processes().programs;
     cluster.agents.iter_mut().for_each(ClusterProcess::kill);
     programs.iter().for_each(|program| kill_process(program.process));
@@ -135,7 +132,6 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
         });
     };
     until_layers(1);
-    cli.json(&["uncordon", other]);
 
     // The files follow the service to the other node, and back.
     for _ in 0..2 {
@@ -174,6 +170,45 @@ fn a_service_keeps_its_files_until_its_container_would_be_created_again() {
     cli.json(&["project", "rm", "shop"]);
     until_layers(0);
     cluster.end_with_held_files();
+}
+
+#[test]
+fn only_a_service_with_files_waits_for_its_lost_node() {
+    machine(&["busybox", "mkfs.ext4"]);
+    let mut cluster = ClusterProcesses::start(2);
+    let cli = cluster.cli.clone();
+    cli.json(&["image", "load", &images::busybox(cluster.state()).to_string_lossy(), "--name", "busybox"]);
+    let [first, second] = [1, 2].map(bellows_local::loopback::node_name);
+    cli.json(&["cordon", &second]);
+    let service = "{image: busybox, init: true, command: sleep 999, configs: [conf]}";
+    let services = format!("{{proxy: {service}, wiki: {service}}}");
+    cli.apply(&format!("{{name: shop, services: {services}, configs: {{conf: {{content: x}}}}}}"), &["--wait"]);
+    cli.json(&["uncordon", &second]);
+    let litter = "mkdir -p /tmp /var/log /a/b/__pycache__; echo x | busybox tee /tmp/x /var/log/x /a/b/__pycache__/x";
+    for app in ["shop-proxy", "shop-wiki"] {
+        assert_eq!(shell(&cli, app, litter), "x\n");
+    }
+    assert_eq!(shell(&cli, "shop-wiki", "mkdir /a/b/c; echo text >/a/b/c/page"), "");
+    let wiki = field(&cli.replicas("shop-wiki")[0], "id");
+
+    // Only `explain` shows when the leader has learnt of these files.
+    for (app, fact) in [("shop-proxy", "no files outside volumes"), ("shop-wiki", "/a/b/c/page")] {
+        eventually(|| {
+            Some(text(&cli.run(&["explain", app]).stdout)).filter(|all| !all.contains(fact)).map_or(Ok(()), Err)
+        });
+    }
+    cluster.agents[0].kill();
+    eventually(|| {
+        let apps = text(&cli.run(&["apps"]).stdout);
+        let has_moved = cli.replicas("shop-proxy").iter().any(|one| field(one, "node") == second);
+        (has_moved && apps.contains(&format!("it waits for {first}"))).then_some(()).ok_or(apps)
+    });
+
+    cluster.agents[0].start_again();
+    until_prints(&cli, "shop-wiki", "cat /a/b/c/page", "text\n");
+    assert_eq!(cli.replicas("shop-wiki").iter().map(|one| field(one, "id")).collect::<Vec<_>>(), [wiki]);
+    cli.json(&["project", "rm", "shop"]);
+    cluster.end();
 }
 
 #[test]
