@@ -98,8 +98,9 @@ pub(super) fn revise(
     let restarted = || current.clone().with_template(|template| template.restarts = current.template.restarts + 1);
     let spec = target.map_or_else(restarted, |target| rollback_volumes::with_empty_sources(app, target));
     let mut own = revised(ctx, app, spec, target.is_some(), folders)?;
-    own.notices
-        .extend(target.into_iter().flat_map(|target| rollback_volumes::describe_kept(target, &own.declaration.spec)));
+    own.notices.extend(
+        target.into_iter().flat_map(|target| rollback_volumes::describe_kept(app, target, &own.declaration.spec)),
+    );
 
     let others = target.map(|target| rollbacks::with_same_folder(&ctx.view, app, target)).unwrap_or_default();
     match target.filter(|_| roll_back_to == Some(0)) {

@@ -138,13 +138,24 @@ fn is_part_of_folder(mount: &VolumeMount, spec: &AppSpec) -> bool {
 }
 
 /// Returns a notice for each volume that `restored` has in addition to those that its revision was applied with.
-pub(super) fn describe_kept(target: &Revision, restored: &AppSpec) -> Vec<String> {
+pub(super) fn describe_kept(app: &App, target: &Revision, restored: &AppSpec) -> Vec<String> {
     let earlier = target.as_applied();
     let kept = restored.volumes().iter().filter(|mount| earlier.volumes().iter().all(|old| old.path != mount.path));
-    kept.map(|VolumeMount { name, path, .. }| {
-        format!("volume {name} stays at {path} with what the app has written there")
-    })
-    .collect()
+    let describe = |mount @ VolumeMount { name, path, .. }: &VolumeMount| {
+        let kept = format!("volume {name} stays at {path} with what the app has written there");
+        // Only the volume of a build context has taken over the service's own files.
+        let is_of_folder = |one: &VolumeMount| one.name == *name && one.on_new_image != OnNewImage::Update;
+        let hides_files = earlier.layer_spec().is_some()
+            && mount.on_new_image == OnNewImage::Update
+            && app.current.spec.volumes().iter().any(is_of_folder);
+        match hides_files {
+            true => {
+                format!("{kept} since that mount was added. For what it had there before, apply the file without it")
+            }
+            false => kept,
+        }
+    };
+    kept.map(describe).collect()
 }
 
 fn can_add(mount: &VolumeMount, spec: &AppSpec) -> bool {

@@ -34,7 +34,8 @@ fn a_rollback_keeps_a_newer_folder_mounted_with_the_files_of_the_image() {
     change(&mut cluster, apply(with_volume(0o755, OnConflict::Stop)));
     create_volume(&mut cluster);
     let notice = crate::rollbacks::notices(&mut cluster, revise(Some(0)));
-    assert_eq!(notice, "volume shop--dir-site stays at /site with what the app has written there");
+    let kept = "volume shop--dir-site stays at /site with what the app has written there since that mount was added";
+    assert_eq!(notice, format!("{kept}. For what it had there before, apply the file without it"));
 
     change(&mut cluster, revise(Some(0)));
     let mounts = &current(&cluster, "web").template.main.mounts;
