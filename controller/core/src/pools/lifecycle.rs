@@ -155,7 +155,8 @@ impl ServerJudge<'_> {
     }
 
     fn delete(&self, pool: &PoolStatus, server: &ObservedServer<'_>, why: String) -> Option<ServerAction> {
-        let has_data = server.node.is_some_and(|node| self.data.obstacle(&self.view, node).is_some());
+        let has_data = server.node.is_some_and(|node| self.data.obstacle(&self.view, node).is_some())
+            || server.is_awaited(&self.view);
         let is_allowed = !has_data && pool.current_listing().is_some() && !self.view.model.is_deletion_paused();
         is_allowed.then_some(ServerAction::Propose(PoolStep::Delete { from: server.record?.phase }, why))
     }

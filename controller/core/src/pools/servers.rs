@@ -10,6 +10,7 @@ use crate::context::ClusterView;
 use crate::model::App;
 use crate::model::command::NodeState;
 use crate::model::pools::{PoolServer, ServerPhase};
+use crate::own_layer::awaited_node;
 use crate::placement::layers::services_with_files;
 use crate::state::node::Liveness;
 use crate::state::pools::{PoolStatus, ServerProgress};
@@ -49,6 +50,14 @@ pub struct ObservedServer<'a> {
 }
 
 impl ObservedServer<'_> {
+    /// Returns whether its node is lost, and may come back with the files that an app waits for.
+    pub fn is_awaited(&self, view: &ClusterView<'_>) -> bool {
+        let mut waiting = view.state.unplaced.iter().filter_map(|app| view.model.apps.get(app));
+        self.may_exist
+            && waiting
+                .any(|app| awaited_node(view, app.id, &app.serving().spec).is_some_and(|node| Some(node) == self.node))
+    }
+
     /// Returns whether it counts for the pool's `min`, once the proposed step is committed.
     pub fn is_serving(&self) -> bool {
         match self.state {

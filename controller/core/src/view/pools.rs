@@ -101,6 +101,7 @@ fn detail(view: &ClusterView<'_>, data: &NodesWithData, pool: &PoolStatus, serve
     let replicas = server.node.and_then(|node| view.state.node(node)).map_or(0, |status| status.replicas.len());
     let pinned = server.node.and_then(|node| match server.state {
         PoolServerState::Active => why_pinned(view, data, node),
+        PoolServerState::Lost if server.is_awaited(view) => Some("a service waits for its files there"),
         _ => data.obstacle(view, node),
     });
     match (server.state, pinned) {

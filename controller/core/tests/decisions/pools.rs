@@ -323,6 +323,23 @@ fn a_lost_server_is_deleted_at_once_only_if_a_list_that_has_had_it_lacks_it() {
 }
 
 #[test]
+fn a_lost_server_with_the_files_of_a_service_stays_while_the_provider_has_it() {
+    let mut own = PoolCluster::with_servers(3);
+    let service = crate::stored_layers::service().with_resources(resources(100, 64));
+    own.cluster.request(Request::SetNodeState { node: "n1".to_owned(), state: NodeState::Cordoned });
+    own.cluster.request(apply(service));
+    own.run(65);
+    let home = crate::stored_layers::report_first_file(&mut own.cluster);
+    let name = own.cluster.core.model().node_name(home).into_owned();
+    own.cluster.agents.entry(home).or_default().silent = true;
+    own.run(400);
+    assert!(!own.deleted.contains(&name) && own.explained().contains("waits for its files"), "{}", own.explained());
+    own.listed.remove(&name);
+    own.run(70);
+    assert!(own.deleted.contains(&name), "{}", own.explained());
+}
+
+#[test]
 fn lost_servers_that_the_list_has_always_lacked_count_for_the_maximum() {
     let mut own = PoolCluster::with_servers(6);
     own.listed.clear();

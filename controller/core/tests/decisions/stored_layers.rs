@@ -22,7 +22,7 @@ use crate::support::app::{app, apply, resources, scale};
 
 const A_WHILE: Millis = Millis(20_000);
 
-fn service() -> AppSpec {
+pub fn service() -> AppSpec {
     app("blog", 1).with_template(|template| {
         template.like_docker = Some(Box::default());
         template.main.limits.scratch_on_disk = true;
@@ -42,13 +42,17 @@ fn cluster_with(service: AppSpec) -> (TestCluster, NodeId) {
     cluster.run(A_WHILE);
     cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
     deploy(&mut cluster, apply(service));
+    let node = report_first_file(&mut cluster);
+    (cluster, node)
+}
 
-    let node = nodes(&cluster)[0];
+pub fn report_first_file(cluster: &mut TestCluster) -> NodeId {
+    let node = nodes(cluster)[0];
     let part = cluster.core.model().apps[&cluster.app("blog")].current.spec.layer_spec().expect("it follows Docker");
     let layer = StoredLayer { app: cluster.app("blog"), digest: (cluster.core.rules().spec_digest)(&part) };
     let first = cluster.running(cluster.app("blog"))[0];
-    report(&mut cluster, node, HeldLayer::new(layer, first));
-    (cluster, node)
+    report(cluster, node, HeldLayer::new(layer, first));
+    node
 }
 
 fn report(cluster: &mut TestCluster, node: NodeId, layer: HeldLayer) {
