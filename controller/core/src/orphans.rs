@@ -9,6 +9,7 @@ use bellows_types::{AppId, AppSpec, NodeId, RevisionNumber, Timestamp, VolumeGen
 use crate::context::ClusterView;
 use crate::model::command::{Refusal, UnknownNode};
 use crate::model::volumes::VolumeFile;
+use crate::own_layer::awaited_node;
 use crate::placement::layers::{services_to_move, services_with_files};
 use crate::state::replica::{OwnershipStatus, Replica};
 use crate::unused_layers;
@@ -117,10 +118,12 @@ impl<'a> ClusterView<'a> {
         self.model.volumes_on(node).chain(kept.map(|file| &file.label.key)).cloned().collect()
     }
 
-    /// Returns the keys of the services that would lose their stored layer with a node.
+    /// Returns the keys of the services that would lose their files outside volumes with a node.
     pub fn services_stranded_with(&self, node: NodeId) -> Vec<String> {
-        let specs = services_with_files(self, node).map(|app| &app.current.spec);
-        specs.map(|spec| format!("{}/{}", spec.tenant, spec.name)).collect()
+        let waiting =
+            self.model.declared_apps().filter(|app| awaited_node(self, app.id, &app.serving().spec) == Some(node));
+        let specs = services_with_files(self, node).chain(waiting).map(|app| &app.current.spec);
+        Vec::from_iter(specs.map(|spec| format!("{}/{}", spec.tenant, spec.name)).collect::<BTreeSet<_>>())
     }
 
     /// Returns how many services have yet to get their files off a node.

@@ -70,6 +70,7 @@ fn a_service_with_files_waits_under_any_leader_until_their_node_is_back_or_remov
         assert!(cluster.events.iter().any(says_why), "{:#?}", cluster.events);
 
         if is_removed {
+            assert_eq!(cluster.core.view().cluster().expect("it leads").services_stranded_with(home), ["default/blog"]);
             let node = cluster.core.model().node_name(home).into_owned();
             deploy(&mut cluster, Request::RemoveNode { node });
             assert!(runs_elsewhere(&cluster, home));
