@@ -38,6 +38,8 @@ pub(crate) struct Services {
     pub(crate) addresses: watch::Receiver<MemberAddresses>,
     /// Held while a request stores a version of a secret. Apps that are applied with one name its number in advance.
     pub(crate) secret_lock: Arc<Mutex<()>>,
+    /// See [`crate::migrate::note_folders`].
+    pub(crate) folders_noted_under: Arc<Mutex<Option<bellows_types::Fence>>>,
     pub(crate) pacer: Arc<Pacer>,
     pub(crate) admin_credential: Arc<AdminCredential>,
     pub(crate) certificate_life: Duration,

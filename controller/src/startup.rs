@@ -104,6 +104,7 @@ impl ControllerParts {
             certificate_life: config.certificate_life,
             pacer: Default::default(),
             secret_lock: Default::default(),
+            folders_noted_under: Default::default(),
             driver: handle,
             identity,
             peers,

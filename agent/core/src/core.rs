@@ -25,6 +25,8 @@ pub struct AgentCore {
     pub(crate) leadership: Leadership,
     pub(crate) session: Option<LeaderSession>,
     pub(crate) disconnected_since: Option<Timestamp>,
+    /// The replicas whose files only a stop can save, with the volumes that get them. Each session names them again.
+    pub(crate) held_files: BTreeMap<ReplicaId, Vec<bellows_types::volume::PendingVolume>>,
     pub(crate) specs: BTreeMap<SpecDigest, RunSpec>,
     pub(crate) replicas: BTreeMap<ReplicaId, ManagedReplica>,
     /// Ended and acknowledged replicas, oldest first.
@@ -65,6 +67,7 @@ impl AgentCore {
             leadership: Leadership::default(),
             session: None,
             disconnected_since: None,
+            held_files: BTreeMap::new(),
             specs: BTreeMap::new(),
             replicas: BTreeMap::new(),
             remembered: VecDeque::new(),
@@ -229,6 +232,7 @@ impl AgentCore {
                 self.rank_oom_scores();
                 self.mark_overcommitted();
                 self.end_borrowing_if_fitting();
+                self.save_held_files(now, load.shutdown_in.is_some());
                 self.session?;
                 self.unsubscribe_quiet_apps(now);
                 let headroom = self.headroom.as_ref().map(|headroom| (headroom.resource, headroom.replicas));

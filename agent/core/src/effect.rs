@@ -4,6 +4,7 @@
 
 use bellows_types::Allowance;
 use bellows_types::app::{StandbyMode, WarmUpRequest};
+use bellows_types::volume::PendingVolume;
 use serde::{Deserialize, Serialize};
 
 use crate::demand::AppDemand;
@@ -130,6 +131,8 @@ pub enum Effect {
     Kill { replica: ReplicaId, attempt: u32 },
     /// Let the writable layer outlast the agent, until `DeleteFiles`. It is done before any later effect.
     HoldFiles { replica: ReplicaId, attempt: u32 },
+    /// Create these volumes from the files of a replica that has ended. The next leader finds them in the node's report.
+    CreateVolumes { replica: ReplicaId, volumes: Vec<PendingVolume> },
     /// No attempt follows: delete the writable layer, which each attempt leaves to the next one. A stored layer stays.
     /// For a service's last replica on the node, this comes only when a leader has acknowledged the end.
     DeleteFiles { replica: ReplicaId },

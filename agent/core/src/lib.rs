@@ -51,6 +51,7 @@ pub mod docker;
 pub mod effect;
 mod freeze;
 pub mod health;
+mod held_files;
 pub mod ids;
 mod images;
 pub mod input;

@@ -120,7 +120,8 @@ impl AgentCore {
                 reserved.resources += self.live_replica(replica)?.claimed() - before;
                 Ok(())
             }
-            OrderAction::HoldFiles => {
+            OrderAction::HoldFiles(volumes) => {
+                self.held_files.insert(replica, volumes);
                 // The stop that follows is rejected if the replica is unknown.
                 let attempt = self.current_attempt(replica).map(|(attempt, _)| attempt);
                 self.effects.extend(attempt.map(|attempt| Effect::HoldFiles { replica, attempt }));

@@ -9,7 +9,6 @@ use bellows_proto::node::call_reply::Body;
 use bellows_proto::node::{self as wire, VolumeCall, VolumeOperation, VolumeSize};
 use bellows_proto::types::{Input, input::Part};
 use bellows_registry::blocking;
-use bellows_types::error_chain;
 use bellows_types::volume::{HeldLayer, HeldVolume, StoppedFolder, VolumeAction, VolumeLabel};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
@@ -17,7 +16,6 @@ use tokio::sync::mpsc::{self, error::SendTimeoutError};
 use super::{CallError, CallServer, Caller, CallerDisconnected, ReplySender};
 use crate::event::DriverEvent;
 use crate::volumes::{BackupOutput, CallCancellation, FirstFiles, StreamFormat, VolumeError, VolumeStore};
-use crate::wire::convert::own_manifest;
 
 /// The controller confirms each chunk. On a slow link that shows it to be alive, while a ping would wait behind the data.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -65,27 +63,13 @@ impl CallServer {
 
     /// Returns `None` if the replica has no files to save there, or if they were lost in a reboot.
     async fn first_files(&self, stopped: StoppedFolder) -> Result<Option<FirstFiles>, CallError> {
-        let StoppedFolder { app, path, only_if_changed } = stopped;
+        let app = stopped.app;
         let (reply, found) = tokio::sync::oneshot::channel();
         // Both fail only while the agent shuts down.
         self.events.send(DriverEvent::FindFiles { app, reply }).await.map_err(|_| CallerDisconnected)?;
         let Some((replica, spec)) = found.await.map_err(|_| CallerDisconnected)? else { return Ok(None) };
         let mounts = self.mounts.clone();
-        blocking(move || {
-            // The copy can work without this.
-            if let Err(error) = mounts.containers.hold_files(replica) {
-                tracing::warn!(%replica, error = error_chain(&error), "the replica's files will end with this agent");
-            }
-            let root = mounts.containers.stopped_root(replica).map_err(io::Error::other);
-            let folder = root.and_then(|root| root.map_or(Ok(None), |root| root.folder(path.as_ref())));
-            let Some(folder) = folder.map_err(VolumeError::NotSaved)? else { return Ok(None) };
-            let image = mounts.images.ready(own_manifest(&spec))?;
-            if only_if_changed && folder.is_as_in(&image.root, path.as_ref()).map_err(VolumeError::NotSaved)? {
-                return Ok(None);
-            }
-            Ok(Some(FirstFiles { folder, path, image }))
-        })
-        .await
+        Ok(blocking(move || mounts.first_files(replica, &spec, stopped)).await?)
     }
 
     pub(super) async fn delete_layer(&self, layer: wire::HeldLayer) -> Result<(), CallError> {

@@ -73,11 +73,8 @@ impl Driver {
             Effect::Check { replica, attempt, probe } => self.run_check(replica, attempt, probe),
             Effect::Sample { replica, attempt } => self.queue.push(Job::Sample { replica, attempt }),
             Effect::Stop { replica, attempt, .. } => self.stop(replica, attempt),
-            Effect::Kill { replica, attempt } => {
-                self.swap_outs.cancel(replica);
-                self.queue.supersede_freeze(replica);
-                self.queue.push(Job::Kill { replica, attempt });
-            }
+            Effect::Kill { replica, attempt } => self.kill(replica, attempt),
+            Effect::CreateVolumes { replica, volumes } => self.create_volumes(replica, volumes),
             Effect::HoldFiles { replica, attempt } => self.hold_files(replica, attempt),
             // Queued launches may need the replica's memory and address.
             Effect::DeleteFiles { replica } => self.queue.push_urgent(Job::DeleteFiles(replica)),
@@ -127,6 +124,12 @@ impl Driver {
         }
         let failure = LaunchFailure::Permanent(NO_SPEC.to_owned());
         self.send_event_later(async move { Input::LaunchFailed { replica, attempt, failure } });
+    }
+
+    fn kill(&mut self, replica: ReplicaId, attempt: u32) {
+        self.swap_outs.cancel(replica);
+        self.queue.supersede_freeze(replica);
+        self.queue.push(Job::Kill { replica, attempt });
     }
 
     /// Blocks, because the stop that follows must not overtake it.

@@ -74,6 +74,8 @@ pub(crate) struct Driver {
     pub(crate) images: Arc<Images>,
     pub(crate) mounts: Arc<ReplicaMounts>,
     pub(crate) volumes: VolumeWatch,
+    /// Of the replicas that were stopped for a shutdown without a leader.
+    pub(crate) volume_copies: BTreeMap<ReplicaId, tokio::task::JoinHandle<()>>,
     pub(crate) data_plane: DataPlane,
     pub(crate) health: Arc<HealthChecker>,
     pub(crate) containers: Arc<dyn ContainerRuntime>,

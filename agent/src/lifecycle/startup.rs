@@ -156,6 +156,7 @@ impl Components {
             images,
             mounts: mounts.clone(),
             volumes: VolumeWatch::new(mounts.volumes.reports()),
+            volume_copies: Default::default(),
             data_plane: data_plane.clone(),
             containers: self.containers.clone(),
             freezes: PendingFreezes::default(),

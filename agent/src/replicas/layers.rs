@@ -1,4 +1,4 @@
-//! Hands the stored layer of a service from one replica to the next. All methods block.
+//! Hands the stored layer of a service from one replica to the next, and its files to a new volume. All methods block.
 //!
 //! A container that an earlier release has started runs without one. Its files are copied there when it ends, and are
 //! kept until that has worked.
@@ -12,10 +12,11 @@ use bellows_agent_core::{AppId, ReplicaId};
 use bellows_proto::types::AppSpec;
 use bellows_runtime::volume::OpenVolume;
 use bellows_types::error_chain;
-use bellows_types::volume::HeldLayer;
+use bellows_types::volume::{HeldLayer, PendingVolume, StoppedFolder, VolumeAction};
 
 use super::mounts::ReplicaMounts;
-use crate::volumes::{ClaimedLayer, VolumeError};
+use crate::volumes::{CallCancellation, ClaimedLayer, FirstFiles, VolumeError};
+use crate::wire::convert::own_manifest;
 
 impl ReplicaMounts {
     /// Returns the file of the replica's stored layer, if its app has one.
@@ -90,6 +91,39 @@ impl ReplicaMounts {
         if let Err(error) = self.containers.hold_files(replica) {
             tracing::error!(%replica, error = error_chain(&error), "the replica's files will end with this agent");
         }
+    }
+
+    /// Returns a folder of a replica that has ended, unless it has no files to save there.
+    pub(crate) fn first_files(
+        &self,
+        replica: ReplicaId,
+        spec: &AppSpec,
+        StoppedFolder { path, only_if_changed, .. }: StoppedFolder,
+    ) -> Result<Option<FirstFiles>, VolumeError> {
+        // The copy can work without this.
+        if let Err(error) = self.containers.hold_files(replica) {
+            tracing::warn!(%replica, error = error_chain(&error), "the replica's files will end with this agent");
+        }
+        let root = self.containers.stopped_root(replica).map_err(io::Error::other);
+        let folder = root.and_then(|root| root.map_or(Ok(None), |root| root.folder(path.as_ref())));
+        let Some(folder) = folder.map_err(VolumeError::NotSaved)? else { return Ok(None) };
+        let image = self.images.ready(own_manifest(spec)).map_err(io::Error::other).map_err(VolumeError::NotSaved)?;
+        if only_if_changed && folder.is_as_in(&image.root, path.as_ref()).map_err(VolumeError::NotSaved)? {
+            return Ok(None);
+        }
+        Ok(Some(FirstFiles { folder, path, image }))
+    }
+
+    /// Leaves a volume without files to the leader.
+    pub(crate) fn create_volume(
+        &self,
+        replica: ReplicaId,
+        spec: &AppSpec,
+        volume: PendingVolume,
+    ) -> Result<(), VolumeError> {
+        let PendingVolume { label, size, folder } = volume;
+        let Some(files) = self.first_files(replica, spec, folder)? else { return Ok(()) };
+        self.volumes.apply(&label, VolumeAction::Create { size }, Some(&files), &CallCancellation::default())
     }
 
     /// Repeats the copies of an app that have failed.

@@ -100,7 +100,7 @@ impl LeaderContext<'_> {
     ) -> Option<OrderSequence> {
         let is_stop = matches!(action, OrderAction::Stop { .. } | OrderAction::StopAfterJob { .. });
         if is_stop && self.view().must_hold_files(replica, node) {
-            self.order(node, replica, OrderAction::HoldFiles, reason.clone())?;
+            self.order(node, replica, self.view().order_to_hold_files(replica), reason.clone())?;
         }
         let sequence = self.state.next_sequence(node)?;
         let order = Order { sequence, replica, action, reason };

@@ -8,7 +8,7 @@ use bellows_types::{AppId, AppSpec, NodeId, Reason, ReplicaId};
 
 use crate::context::ClusterView;
 use crate::ids::SessionId;
-use crate::model::App;
+use crate::model::{App, with_tenant_flag};
 use crate::orphans::{Orphan, OrphanKind, OrphanSubject};
 use crate::own_layer::{first_file, layer_of};
 use crate::placement::layers::{is_usable, users_of_layer};
@@ -79,6 +79,20 @@ pub fn set_aside_notice(view: &ClusterView<'_>, app: &App) -> Option<Reason> {
         view.node_name(node)
     );
     Some(Reason::new("files_set_aside", text))
+}
+
+/// Says that version 0.4 has started the service, so that its files are in no stored layer yet.
+pub fn unstored_notice(view: &ClusterView<'_>, app: &App) -> Option<Reason> {
+    let spec = &app.serving().spec;
+    spec.template.like_docker.as_ref()?;
+    let is_unstored = |one: &Replica| one.stays() && view.state.volumes.unstored(one.node).contains(&one.id);
+    view.replicas_of(app.id).any(|(_, replica)| is_unstored(replica)).then(|| {
+        let name = with_tenant_flag(&spec.tenant, &spec.name);
+        let text = format!(
+            "its files outside volumes are saved when it next stops. Until then a power failure deletes them; run `bellows restart {name}`"
+        );
+        Reason::new("files_unsaved", text)
+    })
 }
 
 /// Lists a file that is kept although no service is going to use it.

@@ -1,6 +1,7 @@
 //! Compares the recorded volumes with the files that nodes report: who may use which file, and what is wrong with a volume.
 
-use bellows_types::volume::{HeldVolume, StoppedFolder, VolumeFileState, VolumeUsage};
+use bellows_types::order::OrderAction;
+use bellows_types::volume::{HeldVolume, PendingVolume, StoppedFolder, VolumeFileState, VolumeUsage};
 use bellows_types::{AppId, AppSpec, Bytes, NodeId, ReplicaId, VolumeGeneration};
 
 use crate::context::ClusterView;
@@ -122,6 +123,16 @@ impl<'a> ClusterView<'a> {
     pub fn must_hold_files(&self, replica: ReplicaId, node: NodeId) -> bool {
         let is_awaited = self.state.replicas.get(replica).is_some_and(|one| self.has_files_to_save(one.app, node));
         (is_awaited || self.state.volumes.unstored(node).contains(&replica)) && !self.has_previous_agent(node)
+    }
+
+    pub fn order_to_hold_files(&self, replica: ReplicaId) -> OrderAction {
+        let pending = self.state.replicas.get(replica).into_iter().flat_map(|one| {
+            self.model.unsaved_folders_of(one.app).filter_map(|(key, unsaved)| {
+                let label = self.model.volumes.get(key).filter(|record| record.node == one.node)?.label(key);
+                Some(PendingVolume { label, size: self.wanted_size(key), folder: unsaved.folder.clone() })
+            })
+        });
+        OrderAction::HoldFiles(pending.collect())
     }
 
     /// Returns whether a replica may still write the files that a volume is to get.
@@ -358,7 +369,14 @@ impl<'a> ClusterView<'a> {
         let of_step = || self.state.volumes.error(key).map(|error| format!("volume {key}: {error}"));
         let of_node = || {
             let node = self.is_gone(record.node).then(|| self.node_name(record.node))?;
-            Some(format!("volume {key} is on {node}, which is lost; wait for it, or run {}", restore_command(key)))
+            // Once another volume of its app has been restored, this one has to follow.
+            let mut others = self.volume_users(key).flat_map(|app| self.model.volumes_of(&app.serving().spec));
+            Some(match others.find(|(_, other)| !self.is_gone(other.node)) {
+                Some((_, other)) => self.split_message(key, record.node, other.node),
+                None => {
+                    format!("volume {key} is on {node}, which is lost; wait for it, or run {}", restore_command(key))
+                }
+            })
         };
         let unsaved = || {
             let app =

@@ -252,7 +252,7 @@ fn started_spec(order: &Order) -> Option<SpecKey> {
         OrderAction::Start { app, revision, digest, .. } => Some((app, revision, digest)),
         OrderAction::Park
         | OrderAction::Unpark
-        | OrderAction::HoldFiles
+        | OrderAction::HoldFiles(_)
         | OrderAction::Stop { .. }
         | OrderAction::StopAfterJob { .. }
         | OrderAction::Standby(_)

@@ -11,7 +11,6 @@ use tonic::Status;
 use crate::services::Services;
 use crate::status::accepted;
 
-/// A new leader protects these files only after its first pass.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Between passes: for apps that have failed, such as for lack of disk space, and until the upgrade is complete.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,6 +58,25 @@ pub(crate) async fn complete_stored_apps(services: Services) {
         }
         last_pass = Some((Instant::now(), may_complete));
     }
+}
+
+/// Lets a new leader know the folders of all stored apps before it admits a request, which may stop one.
+pub(crate) async fn note_folders(services: &Services) -> Result<(), Status> {
+    if services.peers.group().stores_new_data() {
+        return Ok(());
+    }
+    let mut noted_under = services.folders_noted_under.lock().await;
+    let fence = services.driver.read(|core| core.state().map(|state| state.fence)).await?;
+    if *noted_under != fence {
+        let mut folders = BTreeMap::new();
+        for app in services.driver.read(stored_services).await? {
+            if let Err(status) = complete_app(services, &app, &mut folders, false).await {
+                tracing::debug!(app = app.name, cause = status.message(), "its folders are left to a later pass");
+            }
+        }
+        *noted_under = fence;
+    }
+    Ok(())
 }
 
 /// Until a volume can be stored and has a node to go to, the core only notes the folders. `None` while it takes no requests.

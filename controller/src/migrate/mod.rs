@@ -16,7 +16,7 @@ use bellows_image::files::remove_if_exists;
 use bellows_proto::log as wire;
 use bellows_types::{AppId, RevisionNumber};
 
-pub(crate) use self::image_volumes::complete_stored_apps;
+pub(crate) use self::image_volumes::{complete_stored_apps, note_folders};
 use crate::auth::Authority;
 use crate::convert::{volume_from_log, volume_to_log};
 use crate::error::{StartError, not_writable};

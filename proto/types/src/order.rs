@@ -6,6 +6,7 @@ use crate::app::{DockerState, StandbyTerms};
 use crate::ids::{AppId, OrderSequence, ReplicaId, RevisionNumber, SpecDigest};
 use crate::reason::Reason;
 use crate::units::{Bytes, Millis};
+use crate::volume::PendingVolume;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
@@ -36,7 +37,9 @@ pub enum OrderAction {
     Park,
     Unpark,
     /// Precedes the stop of a replica whose files a volume or a stored layer is to get. They then outlast the agent.
-    HoldFiles,
+    ///
+    /// If its server shuts down without a leader, the agent stops it and creates these volumes.
+    HoldFiles(Vec<PendingVolume>),
     Stop {
         /// The agent rejects the order when the replica is busy, or has become ready for requests and is not parked.
         only_if_idle: bool,
@@ -90,7 +93,7 @@ mod wire {
     use super::{Order, OrderAction, RejectedOrder, RejectionCause};
     use crate::ids::{AppId, OrderSequence, RevisionNumber, SpecDigest};
     use crate::units::{Bytes, Millis};
-    use crate::wire::{InvalidField, convert_required, required, truncated};
+    use crate::wire::{InvalidField, convert_all, convert_required, required, truncated};
 
     impl From<&Order> for proto::Order {
         fn from(order: &Order) -> Self {
@@ -131,7 +134,9 @@ mod wire {
                 }
                 OrderAction::Park => Self::Park(proto::Park {}),
                 OrderAction::Unpark => Self::Unpark(proto::Unpark {}),
-                OrderAction::HoldFiles => Self::HoldFiles(proto::HoldFiles {}),
+                OrderAction::HoldFiles(volumes) => {
+                    Self::HoldFiles(proto::HoldFiles { volumes: volumes.iter().map(Into::into).collect() })
+                }
                 OrderAction::Stop { only_if_idle, grace } => {
                     Self::Stop(proto::Stop { only_if_idle: *only_if_idle, grace_ms: grace.0 })
                 }
@@ -159,7 +164,7 @@ mod wire {
                 },
                 Action::Park(_) => Self::Park,
                 Action::Unpark(_) => Self::Unpark,
-                Action::HoldFiles(_) => Self::HoldFiles,
+                Action::HoldFiles(hold) => Self::HoldFiles(convert_all("hold_files.volumes", hold.volumes)?),
                 Action::Stop(stop) => Self::Stop { only_if_idle: stop.only_if_idle, grace: Millis(stop.grace_ms) },
                 Action::StopAfterJob(stop) => {
                     Self::StopAfterJob { deadline: Millis(stop.deadline_ms), grace: Millis(stop.grace_ms) }

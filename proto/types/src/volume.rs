@@ -174,6 +174,14 @@ pub struct StoppedFolder {
     pub only_if_changed: bool,
 }
 
+/// A volume that is created from the folder of a replica when that has stopped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingVolume {
+    pub label: VolumeLabel,
+    pub size: Bytes,
+    pub folder: StoppedFolder,
+}
+
 /// What an agent does with the file of a label. Repeating an action changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeAction {
@@ -200,13 +208,13 @@ mod wire {
     use proto::VolumeOperation;
 
     use super::{
-        HeldLayer, HeldVolume, LayerContent, StoppedFolder, StoredLayer, VolumeAction, VolumeFileState, VolumeLabel,
-        VolumeReport, VolumeUsage,
+        HeldLayer, HeldVolume, LayerContent, PendingVolume, StoppedFolder, StoredLayer, VolumeAction, VolumeFileState,
+        VolumeLabel, VolumeReport, VolumeUsage,
     };
     use crate::app::bounds::is_name;
     use crate::ids::{AppId, ReplicaId, SpecDigest, VolumeGeneration, VolumeId};
     use crate::units::Bytes;
-    use crate::wire::{InvalidField, convert_all, convert_each, convert_required, truncated};
+    use crate::wire::{InvalidField, convert_all, convert_each, convert_required, required, truncated};
 
     fn label(tenant: &str, name: &str, id: u64, generation: u64) -> Result<VolumeLabel, InvalidField> {
         if !is_name(tenant) || !is_name(name) {
@@ -386,6 +394,21 @@ mod wire {
                 last: convert_required("last", file.last)?,
                 rank: file.rank,
             })
+        }
+    }
+
+    impl From<&PendingVolume> for proto::VolumeCall {
+        fn from(PendingVolume { label, size, folder }: &PendingVolume) -> Self {
+            Self { files_of: Some(folder.clone().into()), ..label.call(VolumeOperation::Create, *size) }
+        }
+    }
+
+    impl TryFrom<proto::VolumeCall> for PendingVolume {
+        type Error = InvalidField;
+
+        fn try_from(call: proto::VolumeCall) -> Result<Self, InvalidField> {
+            let (label, size) = (VolumeLabel::of_call(&call)?, Bytes(call.size_bytes));
+            Ok(Self { label, size, folder: required("files_of", call.files_of)?.into() })
         }
     }
 

@@ -274,7 +274,7 @@ impl Simulation {
                 self.check_release_rules(number, *app, *digest);
             }
             OrderAction::Park => self.check_victim(number, order),
-            OrderAction::Unpark | OrderAction::HoldFiles | OrderAction::Standby(_) => {}
+            OrderAction::Unpark | OrderAction::HoldFiles(_) | OrderAction::Standby(_) => {}
             OrderAction::Wake(_) => self.check_wake_order(number, order),
             OrderAction::StopAfterJob { .. } => {
                 self.invariants.stops.insert(order.replica);

@@ -138,6 +138,9 @@ impl Simulation {
             agent::Effect::Forget { replica, attempt } => {
                 self.servers[index].runtime.ended.remove(&(replica, attempt));
             }
+            agent::Effect::CreateVolumes { replica, .. } => {
+                self.invariants.violate(25, format!("no workload with the files of {replica} announces a shutdown"));
+            }
             agent::Effect::HoldFiles { replica, .. } => self.hold_temporary_layer(index, replica),
             agent::Effect::DeleteFiles { replica } => self.delete_temporary_layer(index, replica),
             agent::Effect::UnknownContainer { .. } => self.counts.count("unknown containers found"),

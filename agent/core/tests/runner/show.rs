@@ -81,6 +81,7 @@ pub fn show_effect(effect: &Effect) -> String {
         Effect::Sample { replica, attempt } => format!("sample {replica}.{attempt}"),
         Effect::Stop { replica, attempt, grace } => format!("stop {replica}.{attempt} grace {grace}"),
         Effect::Kill { replica, attempt } => format!("kill {replica}.{attempt}"),
+        Effect::CreateVolumes { replica, volumes } => format!("create {} volumes from {replica}", volumes.len()),
         Effect::HoldFiles { replica, attempt } => format!("hold the files of {replica}.{attempt}"),
         Effect::DeleteFiles { replica } => format!("delete the files of {replica}"),
         Effect::Forget { replica, attempt } => format!("forget {replica}.{attempt}"),

@@ -286,8 +286,10 @@ fn release(
     relations::check(model, &specs, &removed)?;
     projects::check(view, &specs, &removed)?;
     super::covered_files::check(view, &specs)?;
-    let check_files =
-        |spec| nested_volumes::check(model, spec).and_then(|()| projects::check_room_at_files(view, spec));
+    let check_files = |spec| {
+        super::migrate::check_replacement(view, spec)?;
+        nested_volumes::check(model, spec).and_then(|()| projects::check_room_at_files(view, spec))
+    };
     specs.iter().try_for_each(|spec| check_files(spec).map_err(|why| why.of_app(spec, apps.len())))?;
     let ports = PortCheck::new(*view, &specs, &removed);
     if let Some((spec, problem)) = specs.iter().find_map(|spec| Some((spec, ports.problem(spec)?))) {

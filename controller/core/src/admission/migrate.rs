@@ -44,7 +44,10 @@ pub(super) fn complete(
     // The volume must go to the node of the replica that `bellows scale` leaves.
     let serving = view.replicas_of(id).filter(|(_, replica)| app.serving().runs_like(replica.revision));
     let is_scaled_up = is_single && (app.wanted > 1 || (app.scaled_count().is_some() && serving.count() > 1));
-    if !view.model.group.stores_new_data() || view.model.nodes.is_empty() || is_scaled_up {
+    // Only an app whose folders are noted waits for its node.
+    let is_unnoted = view.state.apps.get(&id).is_none_or(|status| status.image_folders != folders)
+        && view.model.nodes.keys().any(|node| !view.is_connected(*node));
+    if !view.model.group.stores_new_data() || view.model.nodes.is_empty() || is_scaled_up || is_unnoted {
         return Ok(AdmittedAction::NoteFolders(id, folders.to_vec()).into());
     }
 
@@ -116,11 +119,12 @@ impl ClusterView<'_> {
     }
 }
 
-/// Refuses a request that stops a replica whose files no volume is to get yet.
+/// Refuses a request that stops a replica whose files cannot be saved yet.
 pub(super) fn check_stop(view: &ClusterView<'_>, request: &Request) -> Result<(), Refusal> {
     for app in apps_stopped_by(view, request) {
-        let is_alive = view.state.apps.get(&app.id).is_some_and(|status| status.counts.alive() > 0);
-        let Some(path) = view.folder_without_volume(app.id).filter(|_| is_alive) else { continue };
+        // With a second replica, the first one keeps its layer.
+        require_saving_agent(view, app, !matches!(request, Request::Scale { replicas: 2.., .. }))?;
+        let Some(path) = view.folder_without_volume(app.id).filter(|_| may_run(view, app)) else { continue };
         let what =
             format!("this can stop the replica of app {}, and keeping its files in {path}", app.current.spec.name);
         require_latest(view.model, &what)?;
@@ -129,6 +133,41 @@ pub(super) fn check_stop(view: &ClusterView<'_>, request: &Request) -> Result<()
         )));
     }
     Ok(())
+}
+
+/// As [`check_stop`], for a new spec. One with another program gives the files outside volumes up.
+pub(super) fn check_replacement(view: &ClusterView<'_>, spec: &AppSpec) -> Result<(), Refusal> {
+    let stops = |app: &&App| !app.current.spec.runs_same(spec) || spec.most_replicas() == 0;
+    let Some(app) = view.model.app_named(spec).filter(stops) else { return Ok(()) };
+    require_saving_agent(view, app, app.serving().spec.program() == spec.program())
+}
+
+/// A replica on a silent node is stopped when that is back.
+fn may_run(view: &ClusterView<'_>, app: &App) -> bool {
+    view.replicas_of(app.id).next().is_some()
+        || (view.may_miss_replicas() && view.wanted(app.id) > 0)
+        || awaited_node(view, app.id, &app.serving().spec).is_some()
+}
+
+/// Refuses to stop a replica whose agent may be of version 0.4. That deletes the files which a volume or a stored layer is to get.
+fn require_saving_agent(view: &ClusterView<'_>, app: &App, keeps_layer: bool) -> Result<(), Refusal> {
+    let spec = &app.serving().spec;
+    let has_layer = keeps_layer && app.wanted <= 1 && spec.layer_spec().is_some();
+    let has_files = |node: &NodeId| has_layer || view.has_files_to_save(app.id, *node);
+    let served = view.replicas_of(app.id).filter(|(_, one)| one.observed.ever_ready).map(|(_, one)| one.node);
+    let is_unlocated = app.runs.own_layer.is_none() && view.replicas_of(app.id).next().is_none() && may_run(view, app);
+    let unheard = view.model.nodes.keys().copied().filter(|node| is_unlocated && view.is_unheard(*node));
+    let Some(node) = served.filter(|node| view.has_previous_agent(*node)).chain(unheard).find(has_files) else {
+        return Ok(());
+    };
+    let (node_name, name) = (view.node_name(node), &spec.name);
+    let problem = match view.is_unheard(node) {
+        true => format!(
+            "{node_name} may run it with an agent of version 0.4, and has not reported. Retry when it has, or remove it with `bellows node rm`"
+        ),
+        false => format!("the agent of version 0.4 on {node_name} would delete its files. Upgrade that agent first"),
+    };
+    Err(Refusal::Conflict(format!("this can stop the replica of app {name}, and {problem}")))
 }
 
 /// Refuses to remove a node that still runs while one of its volumes has yet to get its files. No copy would follow.

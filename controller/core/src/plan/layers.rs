@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use bellows_types::order::OrderAction;
 use bellows_types::volume::HeldLayer;
 use bellows_types::{AppId, Millis, NodeId, Reason};
 
@@ -91,7 +90,12 @@ fn hold_unsaved_files(ctx: &mut LeaderContext<'_>) {
 
     let ordered = std::mem::replace(&mut ctx.state.volumes.held_files, due.clone());
     for &(replica, node, _) in due.difference(&ordered) {
-        ctx.order(node, replica, OrderAction::HoldFiles, Reason::new("volume", "its files have yet to be saved"));
+        ctx.order(
+            node,
+            replica,
+            ctx.view().order_to_hold_files(replica),
+            Reason::new("volume", "its files have yet to be saved"),
+        );
     }
 }
 

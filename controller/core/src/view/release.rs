@@ -8,7 +8,7 @@ use crate::placement::succession;
 use crate::state::app::AppStatus;
 use crate::state::backoff::CrashDelay;
 use crate::state::replica::{Replica, ReplicaRole};
-use crate::unused_layers::set_aside_notice;
+use crate::unused_layers::{set_aside_notice, unstored_notice};
 use bellows_types::app::Scale;
 use bellows_types::reason::Reason;
 use bellows_types::{ExitStatus, Timestamp};
@@ -92,7 +92,10 @@ impl View<'_> {
 
     /// Reports a problem that a replica has although it runs, such as a full file system.
     pub(super) fn warning(&self, app: AppId) -> Option<Reason> {
-        self.reported_warning(app).or_else(|| set_aside_notice(&self.cluster()?, self.model().apps.get(&app)?))
+        self.reported_warning(app).or_else(|| {
+            let (view, declared) = (self.cluster()?, self.model().apps.get(&app)?);
+            set_aside_notice(&view, declared).or_else(|| unstored_notice(&view, declared))
+        })
     }
 
     fn reported_warning(&self, app: AppId) -> Option<Reason> {

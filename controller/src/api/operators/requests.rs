@@ -19,12 +19,14 @@ impl Services {
     /// Returns when the change is committed. `key` is the idempotency key, or empty.
     pub(crate) async fn request(&self, by: &ApiCall, key: &str, request: Request) -> Result<Outcome, Status> {
         let key = own_key(by, key)?;
+        crate::migrate::note_folders(self).await?;
         accepted(self.driver.request(by.requester.clone(), &key, request).await?)
     }
 
     /// Runs the checks of [`Self::request`], and returns what it would do.
     pub(crate) async fn preview(&self, by: &ApiCall, key: &str, request: Request) -> Result<AdmittedRequest, Status> {
         let key = own_key(by, key)?;
+        crate::migrate::note_folders(self).await?;
         let by = by.requester.clone();
         self.driver.query(|reply| Query::Preview { by, key, request, reply }).await
     }

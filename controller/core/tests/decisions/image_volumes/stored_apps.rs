@@ -71,7 +71,12 @@ fn a_stored_app_waits_for_a_node_that_is_lost_before_it_has_its_volume() {
             cluster.elect_leader();
         }
         complete(&mut cluster, "db");
+        refuse(&mut cluster, revise("db", None), "its files in /data needs version 0.5");
         cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+        if has_new_leader {
+            cluster.elect_leader();
+            complete(&mut cluster, "db");
+        }
         let (app, generation) = (cluster.app("db"), cluster.generation("db"));
         let completion = Request::CompleteStoredApp { app, generation, folders: vec!["/data".to_owned()] };
         refuse(&mut cluster, completion, "is lost, and may have its files");
@@ -82,6 +87,27 @@ fn a_stored_app_waits_for_a_node_that_is_lost_before_it_has_its_volume() {
         cluster.run(A_WHILE);
         complete(&mut cluster, "db");
         assert_eq!((cluster.running(app), cluster.core.model().volumes["default/db--data"].node), (running, home));
+    }
+}
+
+#[test]
+fn no_command_stops_a_replica_whose_agent_would_delete_its_files() {
+    let mut cluster = before_the_upgrade();
+    let blog = crate::stored_layers::service();
+    deploy(&mut cluster, apply(app("db", 1)));
+    deploy(&mut cluster, apply(blog.clone()));
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    cluster.agents.values_mut().for_each(|agent| agent.facts.feature_level = LATEST - 1);
+    cluster.elect_leader();
+    cluster.run(A_WHILE);
+    complete(&mut cluster, "db");
+
+    let larger = blog.clone().with_resources(resources(200, 128));
+    for request in [scale("db", 0), apply(app("db", 0)), revise("blog", None), scale("blog", 0), apply(larger)] {
+        refuse(&mut cluster, request, "Upgrade that agent first");
+    }
+    for request in [apply(blog.clone()), apply(blog.with_image("next"))] {
+        cluster.accept(request);
     }
 }
 

@@ -318,7 +318,7 @@ impl FakeAgent {
             }
             OrderAction::Standby(ref terms) => replica.take_terms(terms, StandbyState::Starting),
             OrderAction::Wake(ref terms) => replica.take_terms(terms, StandbyState::Awake),
-            OrderAction::Start { .. } | OrderAction::HoldFiles => {}
+            OrderAction::Start { .. } | OrderAction::HoldFiles(_) => {}
         }
         Ok(())
     }

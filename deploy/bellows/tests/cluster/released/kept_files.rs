@@ -4,6 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use bellows_types::feature_level::LATEST;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::{Release, utf8, words};
 use crate::eventually;
@@ -119,6 +121,35 @@ fn the_first_reboot_after_the_upgrade_loses_nothing() {
 }
 
 #[test(alone)]
+fn a_reboot_without_a_controller_after_the_upgrade_loses_nothing() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let wiki = "{name: wiki, image: one, command: [sleep, '999'], stop_grace: 0s}";
+    let mut cluster = upgraded(folder.path(), &[wiki, PROJECT], |old| {
+        write_own_file(old, "shop-blog");
+        assert_eq!(shell(old, "wiki", "echo -n mine >/www/own"), "");
+    });
+    let (cli, state) = (cluster.cli.clone(), field(&cluster.agents[0].ready, "state"));
+    let agent = cluster.agents[0].ready["pid"].to_string();
+    let holders = eventually(|| Some(holders_of(&agent)).filter(|all| all.len() == 2).ok_or("not held".to_owned()));
+
+    cluster.controller.kill();
+    let output = cli.run(&["shutdown-notice", "--state", &state, "--in", "15s"]);
+    assert!(!output.status.success() && cluster.replica_processes().programs.is_empty(), "{output:?}");
+    let boot = cluster.state().join("boot_id");
+    fs::write(&boot, "00000000-0000-4000-8000-000000000002\n").expect("writable");
+    let script = format!("mount --bind {} /proc/sys/kernel/random/boot_id && exec \"$0\" \"$@\"", boot.display());
+    cluster.agents[0].kill();
+    holders.into_iter().for_each(|holder| kill(holder, Signal::SIGKILL).expect("it runs"));
+    cluster.controller.start_again();
+    cluster.agents[0].restart_through(&["unshare", "--mount", "sh", "-c", &script]);
+    for (app, file) in [("wiki", "/www/own"), ("shop-blog", "/own")] {
+        until_prints(&cli, app, &format!("cat {file}"), "mine");
+        cli.json(&["rm", app, "--wait"]);
+    }
+    cluster.end_with_held_files();
+}
+
+#[test(alone)]
 fn files_whose_copy_has_failed_outlast_the_agent() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut cluster = upgraded(folder.path(), &[PROJECT], |old| write_own_file(old, "shop-blog"));
@@ -217,7 +248,7 @@ fn a_process_that_ends_unasked_while_its_agent_is_down_loses_nothing() {
     let cluster = upgraded(folder.path(), &[file, PROJECT], write);
     let agent = cluster.agents[0].ready["pid"].to_string();
     eventually(|| {
-        let holders = holders_of(&agent);
+        let holders = holders_of(&agent).len();
         (holders == apps.len()).then_some(()).ok_or(format!("{holders} replicas are held"))
     });
 
@@ -237,11 +268,12 @@ fn check_that_files_outlast_agent_and_processes(mut cluster: ClusterProcesses, a
     cluster.end_with_held_files();
 }
 
-/// Counts the children of the agent with this process id that hold the files of a replica.
-fn holders_of(agent: &str) -> usize {
+/// Returns the children of the agent with this process id that hold the files of a replica.
+fn holders_of(agent: &str) -> Vec<Pid> {
     let read =
         |process: &Path, file| String::from_utf8_lossy(&fs::read(process.join(file)).unwrap_or_default()).into_owned();
     let processes = fs::read_dir("/proc").expect("it is mounted").flatten().map(|entry| entry.path());
     let children = processes.filter(|process| read(process, "status").contains(&format!("PPid:\t{agent}\n")));
-    children.filter(|process| read(process, "environ").contains("BELLOWS_HOLDS_FILES_OF=")).count()
+    let holders = children.filter(|process| read(process, "environ").contains("BELLOWS_HOLDS_FILES_OF="));
+    holders.filter_map(|process| process.file_name()?.to_str()?.parse().ok().map(Pid::from_raw)).collect()
 }

@@ -34,7 +34,7 @@ impl Simulation {
         };
         running.is_past_drain_deadline |= is_past;
         match order.action {
-            OrderAction::Start { .. } | OrderAction::HoldFiles => {}
+            OrderAction::Start { .. } | OrderAction::HoldFiles(_) => {}
             OrderAction::Unpark => running.retired = None,
             OrderAction::Wake(_) => {
                 running.retired = None;
