@@ -161,9 +161,9 @@ fn require_saving_agent(view: &ClusterView<'_>, app: &App, keeps_layer: bool) ->
         return Ok(());
     };
     let (node_name, name) = (view.node_name(node), &spec.name);
-    let problem = match view.is_unheard(node) {
+    let problem = match !view.is_connected(node) {
         true => format!(
-            "{node_name} may run it with an agent of version 0.4, and has not reported. Retry when it has, or remove it with `bellows node rm`"
+            "{node_name} may run it with an agent of version 0.4, and is not connected. Retry when it is, or remove it with `bellows node rm`"
         ),
         false => format!("the agent of version 0.4 on {node_name} would delete its files. Upgrade that agent first"),
     };
@@ -194,6 +194,12 @@ fn apps_stopped_by<'a>(view: &ClusterView<'a>, request: &Request) -> Vec<&'a App
         Request::SetNodeState { node, state: NodeState::Draining { .. } } | Request::DrainWithVolumes { node, .. } => {
             let replicas = model.node_names.get(node).into_iter().flat_map(|node| view.replicas_of_node(*node));
             replicas.filter_map(|replica| model.apps.get(&replica.app)).collect()
+        }
+        // A restore also brings an app back whose node is lost.
+        Request::MoveVolume { key, .. } | Request::RestoreVolume { key, .. }
+            if model.volumes.get(key).is_some_and(|record| record.is_created() && view.is_connected(record.node)) =>
+        {
+            view.volume_users(key).filter(|app| app.run.is_none()).collect()
         }
         _ => Vec::new(),
     }

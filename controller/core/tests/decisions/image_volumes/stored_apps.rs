@@ -96,6 +96,10 @@ fn no_command_stops_a_replica_whose_agent_would_delete_its_files() {
     let blog = crate::stored_layers::service();
     deploy(&mut cluster, apply(app("db", 1)));
     deploy(&mut cluster, apply(blog.clone()));
+    let mut shop = AppSpec { name: "shop".to_owned(), ..blog.clone() };
+    shop.add_volume(VolumeMount { name: "shop".to_owned(), path: "/db".to_owned(), ..Default::default() }, Bytes(1 << 30));
+    deploy(&mut cluster, apply(shop));
+    create_volume(&mut cluster);
     cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
     cluster.agents.values_mut().for_each(|agent| agent.facts.feature_level = LATEST - 1);
     cluster.elect_leader();
@@ -103,7 +107,8 @@ fn no_command_stops_a_replica_whose_agent_would_delete_its_files() {
     complete(&mut cluster, "db");
 
     let larger = blog.clone().with_resources(resources(200, 128));
-    for request in [scale("db", 0), apply(app("db", 0)), revise("blog", None), scale("blog", 0), apply(larger)] {
+    let moved = Request::MoveVolume { key: "default/shop".to_owned(), node: None };
+    for request in [scale("db", 0), apply(app("db", 0)), revise("blog", None), scale("blog", 0), apply(larger), moved] {
         refuse(&mut cluster, request, "Upgrade that agent first");
     }
     for request in [apply(blog.clone()), apply(blog.with_image("next"))] {
