@@ -115,7 +115,9 @@ impl<'a> ClusterView<'a> {
                 .is_some_and(|orphan| orphan.kind != OrphanKind::Replaced || !is_reachable(&file.label.key))
         };
         let kept = files.filter(counts);
-        self.model.volumes_on(node).chain(kept.map(|file| &file.label.key)).cloned().collect()
+        let is_there = |key: &&String| self.model.volumes.get(*key).is_some_and(|record| record.node == node);
+        let unsaved = self.model.unsaved_folders.keys().filter(is_there);
+        self.model.volumes_on(node).chain(unsaved).chain(kept.map(|file| &file.label.key)).cloned().collect()
     }
 
     /// Returns the keys of the services that would lose their files outside volumes with a node.

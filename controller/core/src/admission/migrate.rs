@@ -170,6 +170,17 @@ fn require_saving_agent(view: &ClusterView<'_>, app: &App, keeps_layer: bool) ->
     Err(Refusal::Conflict(format!("this can stop the replica of app {name}, and {problem}")))
 }
 
+/// Refuses to replace a volume whose files are still in a replica on a lost node. They could not become an orphan.
+pub(super) fn check_restore(view: &ClusterView<'_>, key: &str) -> Result<(), Refusal> {
+    let record = view.files_for(key).and(view.model.volumes.get(key));
+    let Some(node) = record.and_then(|record| view.model.nodes.get(&record.node)) else { return Ok(()) };
+    Err(Refusal::Conflict(format!(
+        "the data of volume {key} is still in a replica on {0}, which is lost, and a restore would delete it for good. \
+         Wait for that node, or give the data up: run `bellows node rm {0}`, and then this command",
+        node.name
+    )))
+}
+
 /// Refuses to remove a node that still runs while one of its volumes has yet to get its files. No copy would follow.
 pub(super) fn remove_node(view: &ClusterView<'_>, node: NodeId) -> Result<Change, Refusal> {
     let is_there = |key: &&String| view.model.volumes.get(*key).is_some_and(|record| record.node == node);

@@ -97,6 +97,7 @@ pub(super) fn plan_restore(
     is_backup: bool,
 ) -> Result<OperationStart, Refusal> {
     check_replaceable(view, key)?;
+    super::migrate::check_restore(view, key)?;
     // A fill may read from the running app.
     if is_backup {
         require_stopped_writers(view, key)?;

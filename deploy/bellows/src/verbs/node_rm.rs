@@ -47,7 +47,7 @@ pub async fn run(arguments: NodeRmArgs, globals: &Globals) -> Result<(), Failure
     }
     if !services.is_empty() {
         text += &format!(
-            "\nThe files that these services wrote outside volumes {are} stranded: {}. If the server joins again, a Compose service that has written nothing since returns to them; `bellows orphan ls` lists those of the others.",
+            "\nThe files that these services wrote outside volumes {are} stranded: {}. If the server joins again, a Compose service that has written nothing since returns to them; `bellows orphan ls` lists those of the others. A change of its image, command or environment before that deletes them.",
             services.join(", ")
         );
     }

@@ -35,7 +35,18 @@ impl Application<'_> {
             )));
         }
         self.model.last_node.0 += 1;
+        self.return_unsaved_volumes(self.model.last_node, name);
         Ok(self.insert_node(self.model.last_node, name, machine, labels))
+    }
+
+    /// Gives a removed server that joins again the volumes that await the files of its replicas. It has no file to report.
+    fn return_unsaved_volumes(&mut self, id: NodeId, name: &str) {
+        let was_its_id = |node| self.model.removed.iter().any(|old| old.id == node && old.name == name);
+        for key in self.model.unsaved_folders.keys() {
+            if let Some(volume) = self.model.volumes.get_mut(key).filter(|volume| was_its_id(volume.node)) {
+                volume.node = id;
+            }
+        }
     }
 
     pub(super) fn insert_node(
@@ -122,7 +133,8 @@ impl Application<'_> {
         self.model.pools.servers.remove(&node.name);
         self.model.awaited_nodes.remove(&id);
         // These volumes have no data yet, so the next `apply` may choose another node.
-        self.model.volumes.retain(|_, volume| volume.node != id || volume.is_created());
+        let unsaved = &self.model.unsaved_folders;
+        self.model.volumes.retain(|key, volume| volume.node != id || volume.is_created() || unsaved.contains_key(key));
         self.model.replaced.retain(|file, _| file.node != id);
         self.record_removal(id, node.name);
         Ok(Outcome::Node { node: id })

@@ -97,7 +97,10 @@ fn no_command_stops_a_replica_whose_agent_would_delete_its_files() {
     deploy(&mut cluster, apply(app("db", 1)));
     deploy(&mut cluster, apply(blog.clone()));
     let mut shop = AppSpec { name: "shop".to_owned(), ..blog.clone() };
-    shop.add_volume(VolumeMount { name: "shop".to_owned(), path: "/db".to_owned(), ..Default::default() }, Bytes(1 << 30));
+    shop.add_volume(
+        VolumeMount { name: "shop".to_owned(), path: "/db".to_owned(), ..Default::default() },
+        Bytes(1 << 30),
+    );
     deploy(&mut cluster, apply(shop));
     create_volume(&mut cluster);
     cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
@@ -114,6 +117,32 @@ fn no_command_stops_a_replica_whose_agent_would_delete_its_files() {
     for request in [apply(blog.clone()), apply(blog.with_image("next"))] {
         cluster.accept(request);
     }
+}
+
+#[test]
+fn a_volume_that_awaits_its_files_outlasts_the_removal_of_its_node() {
+    let mut cluster = before_the_upgrade();
+    deploy(&mut cluster, apply(app("db", 1)));
+    cluster.accept(Request::RaiseFeatureLevel { offered: LATEST });
+    complete(&mut cluster, "db");
+    let key = "default/db--data";
+    let home = cluster.core.model().volumes[key].node;
+    let name = cluster.core.model().node_name(home).into_owned();
+    cluster.agents.get_mut(&home).expect("it joined").silent = true;
+    cluster.run(A_WHILE);
+    let restore =
+        Request::RestoreVolume { key: key.to_owned(), node: None, size: Bytes(1 << 30), upload: 1, is_backup: false };
+    refuse(&mut cluster, restore, "would delete it for good");
+    assert!(cluster.core.view().cluster().expect("it leads").stranded_with(home).contains(key));
+
+    deploy(&mut cluster, Request::RemoveNode { node: name.clone() });
+    deploy(&mut cluster, with_folders(app("db", 1), &["/data"]));
+    assert!(
+        cluster.tasks.is_empty()
+            && cluster.agents.iter().all(|(node, agent)| *node == home || agent.replicas.is_empty())
+    );
+    let again = cluster.join(&name, resources(4_000, 4_096), Default::default());
+    assert!(cluster.core.view().cluster().expect("it leads").has_files_to_save(cluster.app("db"), again));
 }
 
 #[test]
