@@ -339,7 +339,9 @@ impl Simulation {
         // The oldest replica has the files of a service that follows Docker, unless it has gone on with others.
         let view = self.controllers[number].core.view().cluster();
         let owner = view.zip(declared).and_then(|(view, app)| bellows_core::own_layer::owner(&view, app));
-        let has_files = declared.is_some_and(|app| app.serving().spec.template.like_docker.is_some());
+        // It also has those of a stored app that has yet to get its volume.
+        let has_files = declared.is_some_and(|app| app.serving().spec.template.like_docker.is_some())
+            || view.is_some_and(|view| view.folder_awaiting_volume(victim.app).is_some());
         let goes_by_age = has_files && order.reason.code != "room";
         let by_age = |one: &Replica| (Some(one.id) != owner, one.id);
         let is_better =
