@@ -115,8 +115,7 @@ impl<'a> ClusterView<'a> {
                 .is_some_and(|orphan| orphan.kind != OrphanKind::Replaced || !is_reachable(&file.label.key))
         };
         let kept = files.filter(counts);
-        let is_there = |key: &&String| self.model.volumes.get(*key).is_some_and(|record| record.node == node);
-        let unsaved = self.model.unsaved_folders.keys().filter(is_there);
+        let unsaved = self.model.unsaved_volumes_on(node);
         self.model.volumes_on(node).chain(unsaved).chain(kept.map(|file| &file.label.key)).cloned().collect()
     }
 

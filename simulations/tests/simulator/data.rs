@@ -91,9 +91,10 @@ fn seeds_that_once_failed() {
         let report = run(seed..seed + 1, InjectedBug::None);
         assert!(report.holds(), "{report}");
     }
-    // 458: a change comes between a new volume and its revision. 512: a replica has other files when its own are to
-    // move. 674: a replica outlasts its revision. 1025: the files of two revisions have to move. 1278: an app without
-    // a replica gets a shared volume.
+    // 458: the operator changes an app after the leader has recorded its new volume, and before the revision that mounts it.
+    // 512: a replica uses a second stored layer when the leader has to move the first. 674: a replica still runs after its
+    // revision has left the history. 1025: the leader moves the layers of two revisions. 1278: an app without a replica
+    // gets a shared volume.
     for seed in [43, 84, 104, 282, 458, 512, 674, 1025, 1278] {
         let options = ChaosOptions { workload: SimulatedWorkload::Files, ..ChaosOptions::default() };
         let report = chaos::run(seed..seed + 1, &options);

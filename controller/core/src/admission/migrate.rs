@@ -161,11 +161,11 @@ fn require_saving_agent(view: &ClusterView<'_>, app: &App, keeps_layer: bool) ->
         return Ok(());
     };
     let (node_name, name) = (view.node_name(node), &spec.name);
-    let problem = match !view.is_connected(node) {
-        true => format!(
+    let problem = match view.is_connected(node) {
+        false => format!(
             "{node_name} may run it with an agent of version 0.4, and is not connected. Retry when it is, or remove it with `bellows node rm`"
         ),
-        false => format!("the agent of version 0.4 on {node_name} would delete its files. Upgrade that agent first"),
+        true => format!("the agent of version 0.4 on {node_name} would delete its files. Upgrade that agent first"),
     };
     Err(Refusal::Conflict(format!("this can stop the replica of app {name}, and {problem}")))
 }
@@ -183,8 +183,7 @@ pub(super) fn check_restore(view: &ClusterView<'_>, key: &str) -> Result<(), Ref
 
 /// Refuses to remove a node that still runs while one of its volumes has yet to get its files. No copy would follow.
 pub(super) fn remove_node(view: &ClusterView<'_>, node: NodeId) -> Result<Change, Refusal> {
-    let is_there = |key: &&String| view.model.volumes.get(*key).is_some_and(|record| record.node == node);
-    view.model.unsaved_folders.keys().filter(is_there).try_for_each(|key| view.require_saved_files(key))?;
+    view.model.unsaved_volumes_on(node).try_for_each(|key| view.require_saved_files(key))?;
     Ok(Change::RemoveNode { node })
 }
 

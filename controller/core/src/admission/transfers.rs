@@ -197,7 +197,7 @@ pub(super) fn drain(view: &ClusterView<'_>, node: NodeId, deadline: Timestamp) -
             "{name} has data that the cluster has not recorded and would not move; adopt or remove {id} first (`bellows orphan ls`)"
         )));
     }
-    let mut unsaved = view.model.unsaved_folders.keys().filter(|key| view.model.volumes[*key].node == node);
+    let mut unsaved = view.model.unsaved_volumes_on(node);
     unsaved.try_for_each(|key| view.require_saved_files(key))?;
     let mut time = OPERATION_TIME;
     for key in view.model.volumes_on(node) {

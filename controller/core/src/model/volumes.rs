@@ -141,6 +141,11 @@ impl Model {
         self.unsaved_folders.contains_key(&object_key(tenant, &mount.name))
     }
 
+    /// Returns the keys of the volumes on a node that have yet to get a replica's files.
+    pub fn unsaved_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &String> {
+        self.unsaved_folders.keys().filter(move |key| self.volumes.get(*key).is_some_and(|record| record.node == node))
+    }
+
     /// Returns the volumes, by their keys, that have yet to get the files of the app's replica.
     pub fn unsaved_folders_of(&self, app: AppId) -> impl Iterator<Item = (&String, &UnsavedFolder)> {
         self.unsaved_folders.iter().filter(move |(_, unsaved)| unsaved.folder.app == app)
